@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 /// Large binary fields. They are generated as `Bytes`, so that decoding shares the receive buffer instead of copying
 /// it.
-const LARGE: &[&str] = &[
+const ZERO_COPY_FIELDS: &[&str] = &[
     ".sheaf.v1.BlockValue.value",
     ".sheaf.v1.Compute.message",
     ".sheaf.v1.Compute.routing",
@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     methods.push_str("]\n");
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(std::path::Path::new(&out).join("methods.rs"), methods)?;
-    let builder = LARGE.iter().fold(tonic_prost_build::configure(), |builder, field| builder.bytes(field));
+    let builder = ZERO_COPY_FIELDS.iter().fold(tonic_prost_build::configure(), |builder, field| builder.bytes(field));
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-# For a tag vX.Y.Z: the wheel of each platform, tried in a fresh environment, and the container image.
+# Releases a tag vX.Y.Z: builds and smoke-tests a wheel for each platform, then publishes the wheels and a container image.
 name: release
 on:
   push:
@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The oldest Linux images that there are: a wheel runs where glibc is as new.
+        # Use the oldest available Linux images: a wheel requires a glibc at least as new as the one it was built with.
         os: [ubuntu-22.04, ubuntu-22.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 180
@@ -26,7 +26,7 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: pip install "maturin>=1.9,<2"
       - run: deploy/wheel.sh dist
-      - name: Try it where nothing else is
+      - name: Test the wheel in a clean environment
         run: |
           python -m venv "$RUNNER_TEMP/env"
           "$RUNNER_TEMP/env/bin/pip" install dist/sheaf_ml-*.whl
@@ -47,7 +47,7 @@ jobs:
         with:
           name: wheel-ubuntu-22.04
           path: dist
-      - name: Take the program of the wheel
+      - name: Extract the binary from the wheel
         run: mkdir -p target/release && unzip -j dist/*.whl '*/scripts/sheaf' -d target/release
       - run: docker build -f deploy/Containerfile -t "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" .
       - run: docker run --rm "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME}" --version

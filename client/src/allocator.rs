@@ -5,18 +5,18 @@
 //! left unchanged.
 
 /// Configures the allocator. Must be called at startup, before any thread is spawned.
-pub(crate) fn settle() {
+pub(crate) fn configure() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    gnu();
+    configure_glibc();
 }
 
 /// Scales the allocator's thresholds to a worker's memory limit.
 ///
 /// The worker then retains some freed memory instead of returning it to the operating system and requesting it again
 /// for each batch of a query, which costs about 10% of its CPU time.
-pub(crate) fn settle_for(memory_bytes: u64) {
+pub(crate) fn configure_for_memory_limit(memory_bytes: u64) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    thresholds(memory_bytes);
+    set_thresholds(memory_bytes);
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
     let _ = memory_bytes;
 }
@@ -24,40 +24,40 @@ pub(crate) fn settle_for(memory_bytes: u64) {
 /// Lower and upper bound of the `mmap` threshold, which is 1/64 of the memory limit. Allocations above the threshold
 /// return to the operating system when they are freed. The upper bound is the largest value that glibc accepts.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const MAPPED: [u64; 2] = [2 << 20, 32 << 20];
+const MMAP_THRESHOLD_BOUNDS: [u64; 2] = [2 << 20, 32 << 20];
 
 /// Lower and upper bound of the trim threshold, which is 1/32 of the memory limit. An arena retains up to this much
 /// free memory at its end.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const KEPT: [u64; 2] = [8 << 20, 64 << 20];
+const TRIM_THRESHOLD_BOUNDS: [u64; 2] = [8 << 20, 64 << 20];
 
 /// Minimum number of bytes by which an arena grows.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-const GROWTH: i32 = 4 << 20;
+const ARENA_GROWTH_BYTES: i32 = 4 << 20;
 
 /// Sets the number of arenas, their growth and the initial thresholds.
 ///
 /// There are few enough arenas to limit retained memory, and enough to keep lock contention low. Small allocations come
 /// from per-thread caches.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn gnu() {
+fn configure_glibc() {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let arenas = i32::try_from((cores / 4).clamp(2, 16)).unwrap_or(2);
-    set("MALLOC_ARENA_MAX", libc::M_ARENA_MAX, arenas);
-    set("MALLOC_TOP_PAD_", libc::M_TOP_PAD, GROWTH);
-    thresholds(0);
+    set_malloc_option("MALLOC_ARENA_MAX", libc::M_ARENA_MAX, arenas);
+    set_malloc_option("MALLOC_TOP_PAD_", libc::M_TOP_PAD, ARENA_GROWTH_BYTES);
+    set_thresholds(0);
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn thresholds(memory_bytes: u64) {
-    let share = |of: u64, [least, most]: [u64; 2]| (memory_bytes / of).clamp(least, most) as i32;
-    set("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, share(64, MAPPED));
-    set("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, share(32, KEPT));
+fn set_thresholds(memory_bytes: u64) {
+    let share = |divisor: u64, [min, max]: [u64; 2]| (memory_bytes / divisor).clamp(min, max) as i32;
+    set_malloc_option("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, share(64, MMAP_THRESHOLD_BOUNDS));
+    set_malloc_option("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, share(32, TRIM_THRESHOLD_BOUNDS));
 }
 
 /// Sets a `mallopt` parameter, unless the user has set `variable` or `GLIBC_TUNABLES`.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn set(variable: &str, parameter: i32, value: i32) {
+fn set_malloc_option(variable: &str, parameter: i32, value: i32) {
     if std::env::var_os(variable).is_none() && std::env::var_os("GLIBC_TUNABLES").is_none() {
         // SAFETY: `mallopt` takes two integers and changes the allocator's settings under the allocator's own lock.
         unsafe { libc::mallopt(parameter, value) };

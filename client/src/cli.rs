@@ -2,12 +2,12 @@
 //!
 //! Argument values are validated here, during parsing. Doc comments on commands and flags are the `--help` text.
 
-mod at_work;
 mod cluster;
 mod jobs;
 mod models;
 pub mod pki;
 mod predict;
+mod production;
 mod rows;
 mod triggers;
 
@@ -17,14 +17,13 @@ use std::time::Duration;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use sheaf_job::file::parse_duration as duration;
 use sheaf_learn::number_format;
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::telemetry::LogFormat;
 
-pub use at_work::{AlertArgs, CleanArgs, KeepArgs, MonitorArgs, ServeArgs, StoreCommand};
 pub use cluster::{
-    AskArgs, ClusterCommand, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, DrainArgs, ProofArgs, StartArgs,
-    StatusArgs, TlsArgs, WorkerArgs,
+    ClusterCommand, ClusterRequestArgs, ConnectArgs, ContextAddArgs, ContextCommand, CoordinatorArgs, CredentialArgs, DrainArgs,
+    StartArgs, StatusArgs, TlsArgs, WorkerArgs,
 };
 pub use jobs::{
     CancelArgs, JobsCommand, JobsListArgs, LogsArgs, ReportArgs, RetryArgs, ShowJobArgs, SubmitArgs, WaitArgs, WatchArgs,
@@ -34,7 +33,10 @@ pub use models::{
 };
 use pki::PkiCommand;
 pub use predict::PredictArgs;
-pub use rows::{AfterArgs, DataCommand, DataSchemaArgs, HeadArgs, LookArgs, ProfileArgs, RowFormat, SqlArgs, Stage, TextArgs};
+pub use production::{AlertArgs, CleanArgs, MonitorArgs, RetentionArgs, ServeArgs, StoreCommand};
+pub use rows::{
+    CsvArgs, DataCommand, DataSchemaArgs, HeadArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, RowFormat, SqlArgs,
+};
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
 
 const EXAMPLES: &str = "\
@@ -78,26 +80,33 @@ pub const DEFAULT_STORE: &str = ".sheaf";
 /// Distributed data processing and model training, bit-for-bit reproducible on any number of workers.
 #[derive(Debug, Parser)]
 #[command(name = "sheaf", version, after_help = EXAMPLES, propagate_version = true)]
-pub struct Cli {
+pub struct CliArgs {
     /// Log format, `text` or `json`; child processes inherit it
-    #[arg(long, global = true, env = "SHEAF_LOG_FORMAT", default_value = "text", value_name = "FORMAT", value_parser = log_format, hide_env_values = true)]
+    #[arg(long, global = true, env = "SHEAF_LOG_FORMAT", default_value = "text", value_name = "FORMAT", value_parser = parse_log_format, hide_env_values = true)]
     pub log_format: LogFormat,
     /// The subcommand to run.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 /// Top-level subcommands of `sheaf`.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Inspects data files and generates a starter job file for them
     #[command(
-        after_help = "Examples:\n  sheaf init sales.csv --target price\n  sheaf init orders/ customers.parquet --target churned --to churn.yaml\n\nSettings that were guessed from column names and values are marked in the file. The table with the most rows is the\ntraining table. Each other table is joined to it on a shared column that is unique in that other table."
+        after_help = "Examples:\n  sheaf init sales.csv --target price\n  sheaf init orders/ customers.parquet --target churned \
+             --to churn.yaml\n\nSettings that were guessed from column names and values are marked in the file. The table \
+             with the most rows is the\ntraining table. Each other table is joined to it on a shared column that is unique \
+             in that other table."
     )]
     Init(InitArgs),
     /// Runs a job file on an embedded cluster (a coordinator and worker processes on this machine)
     #[command(
-        after_help = "Examples:\n  sheaf run job.yaml\n  sheaf run job.yaml --set as_of=2026-10-01 --table transactions=new/ --workers 4\n\nBesides training, a job can score rows (`predict: {tables: {rows: new/}, to: scored/}`), save intermediate data\n(`write: {prepared: out/}`), or evaluate and score with an existing model (`model: card-fraud@latest`).\nA job can only access the job file's directory and the locations given with --allow-root."
+        after_help = "Examples:\n  sheaf run job.yaml\n  sheaf run job.yaml --set as_of=2026-10-01 --table transactions=new/ \
+             --workers 4\n\nBesides training, a job can score rows (`predict: {tables: {rows: new/}, to: scored/}`), save \
+             intermediate data\n(`write: {prepared: out/}`), or evaluate and score with an existing model (`model: \
+             card-fraud@latest`).\nA job can only access the job file's directory and the locations given with \
+             --allow-root."
     )]
     Run(RunArgs),
     /// Shows a job's plan without running it: phases, SQL plan, column roles, and row and memory estimates
@@ -105,18 +114,26 @@ pub enum Command {
     Plan(PlanArgs),
     /// Runs batch prediction with a model and writes the results as Parquet
     #[command(
-        after_help = "Examples:\n  sheaf predict card-fraud@latest --table transactions=new/ --to scored/\n  sheaf predict card-fraud@3 --input prepared.parquet --to scored/ --workers 4\n  sheaf predict card-fraud@3 --input new/ --to why/ --explain=5\n\n--explain, --leaves and --staged apply to tree models. Feature contributions are SHAP values on the scale of the raw\nscore (log-odds for binary classification); together with `base_value` they sum to that score.\nWithout --workers, scoring runs in this process and gives bit-for-bit identical results."
+        after_help = "Examples:\n  sheaf predict card-fraud@latest --table transactions=new/ --to scored/\n  sheaf predict \
+             card-fraud@3 --input prepared.parquet --to scored/ --workers 4\n  sheaf predict card-fraud@3 --input new/ \
+             --to why/ --explain=5\n\n--explain, --leaves and --staged apply to tree models. Feature contributions are \
+             SHAP values on the scale of the raw\nscore (log-odds for binary classification); together with `base_value` \
+             they sum to that score.\nWithout --workers, scoring runs in this process and gives bit-for-bit identical \
+             results."
     )]
     Predict(PredictArgs),
     /// Serves models over HTTP (MLflow's /invocations and the Open Inference Protocol) with JSON, CSV or Arrow input
     #[command(
-        after_help = "Examples:\n  sheaf serve card-fraud@production churn@3\n  curl localhost:8080/v2/models/card-fraud\n  curl localhost:8080/invocations -H 'Content-Type: text/csv' --data-binary @rows.csv"
+        after_help = "Examples:\n  sheaf serve card-fraud@production churn@3\n  curl localhost:8080/v2/models/card-fraud\n  curl \
+             localhost:8080/invocations -H 'Content-Type: text/csv' --data-binary @rows.csv"
     )]
     Serve(Box<ServeArgs>),
     /// Checks new data and predictions for drift from the training data, and evaluates the model if labels are
     /// available
     #[command(
-        after_help = "The exit code is 8 if a threshold in the model's `monitor` section is violated.\n\nExamples:\n  sheaf monitor card-fraud@production --table transactions=april/ --labels chargebacks/\n  sheaf monitor card-fraud --history --report drift.html"
+        after_help = "The exit code is 8 if a threshold in the model's `monitor` section is violated.\n\nExamples:\n  sheaf \
+             monitor card-fraud@production --table transactions=april/ --labels chargebacks/\n  sheaf monitor card-fraud \
+             --history --report drift.html"
     )]
     Monitor(Box<MonitorArgs>),
     /// Manages triggers, which submit jobs on a schedule, on new files, after another job, or on a monitoring violation
@@ -133,21 +150,28 @@ pub enum Command {
     Models(ModelsCommand),
     /// Runs an ad-hoc SQL query on a cluster
     #[command(
-        after_help = "Examples:\n  sheaf sql \"SELECT category, count(*) AS n FROM t GROUP BY category ORDER BY n DESC\" --table t=data/transactions --workers 2\n  sheaf sql \"SELECT * FROM t WHERE day = \\$day\" --table t=s3://bucket/t/ --set day=2026-10-01 -o csv > day.csv\n  sheaf sql --table t=data/ --table c=customers.csv --to joined.parquet < query.sql\n\nTimes are UTC. Ctrl-C cancels the statement on the cluster."
+        after_help = "Examples:\n  sheaf sql \"SELECT category, count(*) AS n FROM t GROUP BY category ORDER BY n DESC\" --table \
+             t=data/transactions --workers 2\n  sheaf sql \"SELECT * FROM t WHERE day = \\$day\" --table t=s3://bucket/t/ \
+             --set day=2026-10-01 -o csv > day.csv\n  sheaf sql --table t=data/ --table c=customers.csv --to \
+             joined.parquet < query.sql\n\nTimes are UTC. Ctrl-C cancels the statement on the cluster."
     )]
     Sql(Box<SqlArgs>),
     /// Previews and profiles data, shows its schema, and generates demo datasets
     #[command(
         subcommand,
-        after_help = "Examples:\n  sheaf data generate card-fraud --rows 1000000 --out data/transactions\n  sheaf data head data/transactions\n  sheaf data schema data/transactions"
+        after_help = "Examples:\n  sheaf data generate card-fraud --rows 1000000 --out data/transactions\n  sheaf data head \
+             data/transactions\n  sheaf data schema data/transactions"
     )]
     Data(DataCommand),
     /// Generates a demo dataset and runs an example job on it from end to end
-    #[command(after_help = datasets("Examples:\n  sheaf demo card-fraud --rows 200000\n  sheaf demo vehicle-sensors --workers 3"))]
+    #[command(after_help = help_with_dataset_sizes("Examples:\n  sheaf demo card-fraud --rows 200000\n  sheaf demo vehicle-sensors --workers 3"))]
     Demo(DemoArgs),
     /// Submits a job file to a cluster
     #[command(
-        after_help = "Examples:\n  sheaf submit job.yaml --watch\n  ID=$(sheaf submit job.yaml --set as_of=2026-10-01 --key nightly-2026-10-01)\n  sheaf submit job.yaml --wait --timeout 10m -o json\n\nWithout --watch or --wait, the command prints the job ID and the job runs in the background.\nThe first Ctrl-C detaches and leaves the job running; `sheaf jobs watch ID` reattaches."
+        after_help = "Examples:\n  sheaf submit job.yaml --watch\n  ID=$(sheaf submit job.yaml --set as_of=2026-10-01 --key \
+             nightly-2026-10-01)\n  sheaf submit job.yaml --wait --timeout 10m -o json\n\nWithout --watch or --wait, the \
+             command prints the job ID and the job runs in the background.\nThe first Ctrl-C detaches and leaves the job \
+             running; `sheaf jobs watch ID` reattaches."
     )]
     Submit(SubmitArgs),
     /// Lists, shows, watches, cancels and retries jobs on a cluster
@@ -161,17 +185,27 @@ pub enum Command {
     Cluster(ClusterCommand),
     /// Shows a live dashboard of the cluster: jobs, workers, time breakdown and logs
     #[command(
-        after_help = "Examples:\n  sheaf top\n  sheaf top --once -o json\n\nKeys: arrows select, Tab switches between jobs and workers, c cancels a job, d drains a worker (both ask for\nconfirmation), ? shows all keys, q quits."
+        after_help = "Examples:\n  sheaf top\n  sheaf top --once -o json\n\nKeys: arrows select, Tab switches between jobs and \
+             workers, c cancels a job, d drains a worker (both ask for\nconfirmation), ? shows all keys, q quits."
     )]
     Top(TopArgs),
     /// Runs a coordinator in the foreground
     #[command(
-        after_help = "Examples:\n  sheaf coordinator --state state/ --store store/ --allow data/\n  sheaf coordinator --listen 0.0.0.0:7433 --state /var/lib/sheaf --store s3://bucket/sheaf --allow s3://bucket/data --tls-ca ca.pem --tls-cert node.pem --tls-key node.key --pki pki/\n\nOn loopback without TLS, the coordinator stores a shared secret in its state directory and saves it in the context\n`local`. Commands and workers of the same user on this machine use it automatically; other clients are rejected.\nCtrl-C or SIGTERM stops the coordinator. Jobs resume when it is restarted with the same --state."
+        after_help = "Examples:\n  sheaf coordinator --state state/ --store store/ --allow data/\n  sheaf coordinator --listen \
+             0.0.0.0:7433 --state /var/lib/sheaf --store s3://bucket/sheaf --allow s3://bucket/data --tls-ca ca.pem \
+             --tls-cert node.pem --tls-key node.key --pki pki/\n\nOn loopback without TLS, the coordinator stores a shared \
+             secret in its state directory and saves it in the context\n`local`. Commands and workers of the same user on \
+             this machine use it automatically; other clients are rejected.\nCtrl-C or SIGTERM stops the coordinator. Jobs \
+             resume when it is restarted with the same --state."
     )]
     Coordinator(Box<CoordinatorArgs>),
     /// Runs a worker in the foreground
     #[command(
-        after_help = "Examples:\n  sheaf worker --join 127.0.0.1:7433\n  sheaf worker --join 10.0.0.5:7433 --threads 16 --memory 48GiB --spill /mnt/scratch --allow s3://bucket --tls-ca ca.pem --tls-cert worker.pem --tls-key worker.key\n  sheaf worker --join c1.example.net:7433 --token-file join.token --state /var/lib/sheaf --allow s3://bucket\n\nSIGTERM drains the worker: it accepts no new work, finishes its assigned shards and exits with code 0."
+        after_help = "Examples:\n  sheaf worker --join 127.0.0.1:7433\n  sheaf worker --join 10.0.0.5:7433 --threads 16 --memory \
+             48GiB --spill /mnt/scratch --allow s3://bucket --tls-ca ca.pem --tls-cert worker.pem --tls-key worker.key\n  \
+             sheaf worker --join c1.example.net:7433 --token-file join.token --state /var/lib/sheaf --allow \
+             s3://bucket\n\nSIGTERM drains the worker: it accepts no new work, finishes its assigned shards and exits with \
+             code 0."
     )]
     Worker(Box<WorkerArgs>),
     /// Manages contexts, which are saved cluster addresses and credentials
@@ -196,7 +230,8 @@ pub enum Command {
     Schema(SchemaCommand),
     /// Prints a shell completion script
     #[command(
-        after_help = "Examples:\n  sheaf completions bash > ~/.local/share/bash-completion/completions/sheaf\n  sheaf completions zsh > ~/.zfunc/_sheaf\n  sheaf completions fish > ~/.config/fish/completions/sheaf.fish"
+        after_help = "Examples:\n  sheaf completions bash > ~/.local/share/bash-completion/completions/sheaf\n  sheaf completions \
+             zsh > ~/.zfunc/_sheaf\n  sheaf completions fish > ~/.config/fish/completions/sheaf.fish"
     )]
     Completions {
         /// Shell to generate the script for
@@ -216,7 +251,7 @@ pub enum Command {
 
 /// Output format of a command's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Human-readable tables.
     Table,
     /// One JSON object.
@@ -225,14 +260,14 @@ pub enum Format {
 
 /// The value of an `on|off` flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Switch {
+pub enum OnOff {
     /// Enabled.
     On,
     /// Disabled.
     Off,
 }
 
-impl Switch {
+impl OnOff {
     /// Returns true for `on`.
     pub fn is_on(self) -> bool {
         self == Self::On
@@ -246,7 +281,7 @@ pub struct ReferenceArgs {
     pub name: Option<String>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf metrics`.
@@ -254,12 +289,12 @@ pub struct ReferenceArgs {
 pub struct MetricsArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// A job file and command-line overrides for it.
 #[derive(Debug, Args)]
-pub struct FileArgs {
+pub struct JobFileArgs {
     /// Job file (YAML or JSON)
     pub file: PathBuf,
     /// Overrides a job parameter, or any setting by its dotted path, such as as_of=2026-10-01 or train.trees=50
@@ -272,7 +307,7 @@ pub struct FileArgs {
 
 /// Locations that a local command may access in addition to the job file's directory.
 #[derive(Debug, Default, Args)]
-pub struct RootArgs {
+pub struct AllowRootArgs {
     /// Allows access to another directory or object store URL (the job file's directory is always allowed)
     #[arg(long, value_name = "DIR")]
     pub allow_root: Vec<PathBuf>,
@@ -290,8 +325,8 @@ pub struct ClusterArgs {
     pub threads: Option<u32>,
     /// Speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards in later steps.
     /// When off, each step waits for the slowest worker
-    #[arg(long, value_enum, default_value_t = Switch::On, hide_possible_values = true, value_name = "on|off")]
-    pub speculation: Switch,
+    #[arg(long, value_enum, default_value_t = OnOff::On, hide_possible_values = true, value_name = "on|off")]
+    pub speculation: OnOff,
     /// Determinism check: computes every partial result twice, evicts caches at random, and fails on any difference.
     /// Slow
     #[arg(long, hide = true)]
@@ -323,7 +358,7 @@ pub struct LocalArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Hides progress output
     #[arg(short, long)]
     pub quiet: bool,
@@ -348,7 +383,7 @@ pub struct TopArgs {
     pub once: bool,
     /// Output format of the snapshot
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Cluster connection.
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -368,7 +403,7 @@ pub struct InitArgs {
     pub to: String,
     /// CSV options.
     #[command(flatten)]
-    pub text: TextArgs,
+    pub text: CsvArgs,
 }
 
 /// Arguments of `sheaf run`.
@@ -376,10 +411,10 @@ pub struct InitArgs {
 pub struct RunArgs {
     /// Job file and overrides.
     #[command(flatten)]
-    pub file: FileArgs,
+    pub file: JobFileArgs,
     /// Additional allowed locations.
     #[command(flatten)]
-    pub roots: RootArgs,
+    pub roots: AllowRootArgs,
     /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
@@ -396,19 +431,19 @@ pub struct RunArgs {
 pub struct PlanArgs {
     /// Job file and overrides.
     #[command(flatten)]
-    pub file: FileArgs,
+    pub file: JobFileArgs,
     /// Also shows the execution plan of the SQL
     #[arg(long)]
     pub sql: bool,
     /// Additional allowed locations.
     #[command(flatten)]
-    pub roots: RootArgs,
+    pub roots: AllowRootArgs,
     /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf data generate`.
@@ -466,29 +501,31 @@ pub enum SchemaCommand {
 }
 
 /// Parses the process arguments. Prints help or a usage error and returns the exit code if there is no command to run.
-pub fn parse() -> Result<Cli, Exit> {
-    let matches = Cli::command().try_get_matches();
-    matches.and_then(|m| Cli::from_arg_matches(&m)).map_err(|error| {
+pub fn parse() -> Result<CliArgs, ExitReason> {
+    let matches = CliArgs::command().try_get_matches();
+    matches.and_then(|m| CliArgs::from_arg_matches(&m)).map_err(|error| {
         // The output may be closed, in which case there is nowhere to report the error.
         let _ = error.print();
-        if error.use_stderr() { Exit::Usage } else { Exit::Done }
+        if error.use_stderr() { ExitReason::Usage } else { ExitReason::Done }
     })
 }
 
 /// Returns a parser for the demo dataset names, which clap also uses in help, completions and errors.
 fn dataset_names() -> clap::builder::PossibleValuesParser {
-    let value = |d: &sheaf_demo_data::Dataset| clap::builder::PossibleValue::new(d.name).help(d.about);
+    let value = |d: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(d.name).help(d.about);
     sheaf_demo_data::DATASETS.iter().map(value).collect::<Vec<_>>().into()
 }
 
 /// Returns help text that lists the default size of each dataset, followed by `examples`.
-fn datasets(examples: &str) -> String {
-    let line = |d: &sheaf_demo_data::Dataset| format!("\n  {:<16} {:>9} {}", d.name, number_format::count(d.rows), d.counts);
+fn help_with_dataset_sizes(examples: &str) -> String {
+    let line = |d: &sheaf_demo_data::DemoDataset| {
+        format!("\n  {:<16} {:>9} {}", d.name, number_format::count(d.default_size), d.size_noun)
+    };
     let sizes: String = sheaf_demo_data::DATASETS.iter().map(line).collect();
     format!("Default sizes:{sizes}\n\n{examples}")
 }
 
-fn log_format(text: &str) -> Result<LogFormat, String> {
+fn parse_log_format(text: &str) -> Result<LogFormat, String> {
     text.parse()
 }
 
@@ -506,8 +543,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_sound() {
-        Cli::command().debug_assert();
+    fn clap_definitions_are_valid() {
+        CliArgs::command().debug_assert();
     }
 
     #[test]
@@ -520,7 +557,7 @@ mod tests {
             ("sheaf worker --join localhost:7433 FLAG 15min", "--reconnect-timeout", "--give-up-after"),
         ] {
             let parse = |flag| {
-                let parsed = Cli::try_parse_from(line.replace("FLAG", flag).split(' '));
+                let parsed = CliArgs::try_parse_from(line.replace("FLAG", flag).split(' '));
                 parsed.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
             };
             assert!(parse(flag).is_ok(), "{line}: {:?}", parse(flag));
@@ -530,16 +567,16 @@ mod tests {
 
     #[test]
     fn every_command_shows_an_example() {
-        fn walk(command: &clap::Command, path: &str, mute: &mut Vec<String>) {
+        fn walk(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
             let path = format!("{path} {}", command.get_name());
             let shown = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             if !command.is_hide_set() && !shown.contains("Example") {
-                mute.push(path.clone());
+                missing.push(path.clone());
             }
-            command.get_subcommands().for_each(|sub| walk(sub, &path, mute));
+            command.get_subcommands().for_each(|sub| walk(sub, &path, missing));
         }
-        let mut mute = Vec::new();
-        walk(&Cli::command(), "", &mut mute);
-        assert!(mute.is_empty(), "no example in the help of: {mute:?}");
+        let mut missing = Vec::new();
+        walk(&CliArgs::command(), "", &mut missing);
+        assert!(missing.is_empty(), "no example in the help of: {missing:?}");
     }
 }

@@ -7,20 +7,20 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// Name of the context that a loopback coordinator saves.
-pub const LOCAL: &str = "local";
+pub const LOCAL_CONTEXT: &str = "local";
 
 /// Maximum length of a context name in bytes.
-const LONGEST_NAME: usize = 63;
+const MAX_NAME_BYTES: usize = 63;
 
 /// The contents of a user's context file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Contexts {
+pub struct ContextFile {
     /// Format version; currently 1.
     pub version: u32,
     /// Name of the context that commands use by default.
@@ -28,13 +28,13 @@ pub struct Contexts {
     pub current: Option<String>,
     /// Contexts by name.
     #[serde(default)]
-    pub contexts: BTreeMap<String, Context>,
+    pub contexts: BTreeMap<String, ClusterContext>,
 }
 
 /// The address and credentials of one cluster. `Serialize` includes the secret; `Debug` hides it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Context {
+pub struct ClusterContext {
     /// Coordinator address as `HOST:PORT`.
     pub address: String,
     /// Shared secret of a loopback cluster.
@@ -42,7 +42,7 @@ pub struct Context {
     pub secret: Option<String>,
     /// TLS certificate files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<ContextTlsFiles>,
     /// Default namespace for jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
@@ -52,7 +52,7 @@ pub struct Context {
     pub allow: Vec<String>,
 }
 
-impl std::fmt::Debug for Context {
+impl std::fmt::Debug for ClusterContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Context")
             .field("address", &self.address)
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Context {
 /// Paths of a context's TLS files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tls {
+pub struct ContextTlsFiles {
     /// Certificate of the cluster's certificate authority.
     pub ca: PathBuf,
     /// Client certificate.
@@ -78,7 +78,7 @@ pub struct Tls {
 
 /// Returns the user's configuration directory: `SHEAF_CONFIG_DIR`, else `$XDG_CONFIG_HOME/sheaf`, else
 /// `~/.config/sheaf`.
-pub fn folder(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
+pub fn config_directory(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let set = |name: &str| env(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     set("SHEAF_CONFIG_DIR")
         .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("sheaf")))
@@ -86,44 +86,47 @@ pub fn folder(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
 }
 
 /// Returns the path of the context file.
-pub fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, Failure> {
-    let folder = folder(env).ok_or_else(|| Failure::usage("cannot locate the context file: set SHEAF_CONFIG_DIR or HOME"))?;
+pub fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, CommandError> {
+    let folder = config_directory(env)
+        .ok_or_else(|| CommandError::usage("cannot locate the context file: set SHEAF_CONFIG_DIR or HOME"))?;
     Ok(folder.join("contexts.json"))
 }
 
 /// Reads the context file, after checking its permissions and owner. A missing file counts as empty.
-pub fn read(file: &Path) -> Result<Contexts, Failure> {
+pub fn read(file: &Path) -> Result<ContextFile, CommandError> {
     let name = file.display();
     let metadata = match std::fs::metadata(file) {
         Ok(metadata) => metadata,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Contexts { version: 1, ..Contexts::default() }),
-        Err(e) => return Err(Failure::new(Exit::Denied, format!("failed to read the context file {name}: {e}"))),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(ContextFile { version: 1, ..ContextFile::default() }),
+        Err(e) => return Err(CommandError::new(ExitReason::Denied, format!("failed to read the context file {name}: {e}"))),
     };
     let mode = metadata.mode() & 0o777;
     if mode & 0o077 != 0 {
         let message = format!(
             "the context file {name} can be read by others (mode {mode:03o}), but it contains secrets; run `chmod 600 {name}`"
         );
-        return Err(Failure::new(Exit::Denied, message));
+        return Err(CommandError::new(ExitReason::Denied, message));
     }
-    let own = rustix::process::geteuid().as_raw();
-    if metadata.uid() != own && own != 0 {
+    let user_id = rustix::process::geteuid().as_raw();
+    if metadata.uid() != user_id && user_id != 0 {
         let message =
-            format!("the context file {name} belongs to user {}, not to you ({own}); set SHEAF_CONFIG_DIR", metadata.uid());
-        return Err(Failure::new(Exit::Denied, message));
+            format!("the context file {name} belongs to user {}, not to you ({user_id}); set SHEAF_CONFIG_DIR", metadata.uid());
+        return Err(CommandError::new(ExitReason::Denied, message));
     }
-    let text = std::fs::read_to_string(file).map_err(|e| Failure::new(Exit::Denied, format!("failed to read the context file {name}: {e}")))?;
-    let contexts: Contexts = serde_json::from_str(&text)
-        .map_err(|e| Failure::usage(format!("the context file {name} is malformed: {e}; fix or remove it")))?;
+    let text = std::fs::read_to_string(file)
+        .map_err(|e| CommandError::new(ExitReason::Denied, format!("failed to read the context file {name}: {e}")))?;
+    let contexts: ContextFile = serde_json::from_str(&text)
+        .map_err(|e| CommandError::usage(format!("the context file {name} is malformed: {e}; fix or remove it")))?;
     match contexts.version {
         1 => Ok(contexts),
-        other => Err(Failure::usage(format!("the context file {name} has version {other}; this program reads version 1"))),
+        other => Err(CommandError::usage(format!("the context file {name} has version {other}; this program reads version 1"))),
     }
 }
 
 /// Writes the context file atomically, readable only by its owner.
-pub fn write(file: &Path, contexts: &Contexts) -> Result<(), Failure> {
-    let failed = |e: String| Failure::new(Exit::Failed, format!("failed to write the context file {}: {e}", file.display()));
+pub fn write(file: &Path, contexts: &ContextFile) -> Result<(), CommandError> {
+    let failed =
+        |e: String| CommandError::new(ExitReason::Failed, format!("failed to write the context file {}: {e}", file.display()));
     let text = serde_json::to_string_pretty(contexts).map_err(|e| failed(e.to_string()))?;
     let folder = file.parent().unwrap_or_else(|| Path::new("."));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|e| failed(e.to_string()))?;
@@ -142,44 +145,51 @@ pub fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 /// Reads a secret from a file that only its owner can read.
-pub fn read_secret(file: &Path) -> Result<String, Failure> {
+pub fn read_secret(file: &Path) -> Result<String, CommandError> {
     let name = file.display();
-    let metadata = std::fs::metadata(file).map_err(|e| Failure::usage(format!("failed to read the secret file {name}: {e}")))?;
+    let metadata =
+        std::fs::metadata(file).map_err(|e| CommandError::usage(format!("failed to read the secret file {name}: {e}")))?;
     let mode = metadata.mode() & 0o777;
     if mode & 0o077 != 0 {
         let message = format!("the secret file {name} can be read by others (mode {mode:03o}); run `chmod 600 {name}`");
-        return Err(Failure::new(Exit::Denied, message));
+        return Err(CommandError::new(ExitReason::Denied, message));
     }
-    let text = std::fs::read_to_string(file).map_err(|e| Failure::usage(format!("failed to read the secret file {name}: {e}")))?;
+    let text =
+        std::fs::read_to_string(file).map_err(|e| CommandError::usage(format!("failed to read the secret file {name}: {e}")))?;
     match text.trim() {
-        "" => Err(Failure::usage(format!("the secret file {name} is empty"))),
+        "" => Err(CommandError::usage(format!("the secret file {name} is empty"))),
         secret => Ok(secret.to_owned()),
     }
 }
 
-impl Contexts {
+impl ContextFile {
     /// Returns the context with the given name.
-    pub fn named(&self, name: &str) -> Result<&Context, Failure> {
+    pub fn named(&self, name: &str) -> Result<&ClusterContext, CommandError> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            let hint = if known.is_empty() { "no contexts are saved".to_owned() } else { format!("available contexts: {}", known.join(", ")) };
-            Failure::new(Exit::NotFound, format!("context `{name}` not found; {hint}"))
+            let hint = if known.is_empty() {
+                "no contexts are saved".to_owned()
+            } else {
+                format!("available contexts: {}", known.join(", "))
+            };
+            CommandError::new(ExitReason::NotFound, format!("context `{name}` not found; {hint}"))
         })
     }
 
     /// Returns a context with the given address, preferring the current one.
-    pub fn at(&self, address: &str) -> Option<&Context> {
+    pub fn find_by_address(&self, address: &str) -> Option<&ClusterContext> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
-        let wanted = numeric(address);
-        current.into_iter().chain(self.contexts.values()).find(|context| numeric(&context.address) == wanted)
+        let wanted = normalize_address(address);
+        current.into_iter().chain(self.contexts.values()).find(|context| normalize_address(&context.address) == wanted)
     }
 
     /// Adds or replaces a context. It becomes the current context if there is none.
-    pub fn put(&mut self, name: &str, context: Context) -> Result<(), Failure> {
+    pub fn put(&mut self, name: &str, context: ClusterContext) -> Result<(), CommandError> {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if name.is_empty() || name.len() > LONGEST_NAME || !name.chars().all(plain) {
-            let message = format!("invalid context name `{name}`: use at most {LONGEST_NAME} letters, digits, `-`, `_` and `.`");
-            return Err(Failure::usage(message));
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(plain) {
+            let message =
+                format!("invalid context name `{name}`: use at most {MAX_NAME_BYTES} letters, digits, `-`, `_` and `.`");
+            return Err(CommandError::usage(message));
         }
         self.contexts.insert(name.to_owned(), context);
         self.current.get_or_insert_with(|| name.to_owned());
@@ -187,7 +197,7 @@ impl Contexts {
     }
 
     /// Removes a context. If it was the current one, there is no current context afterwards.
-    pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
+    pub fn remove(&mut self, name: &str) -> Result<(), CommandError> {
         self.named(name)?;
         self.contexts.remove(name);
         self.current.take_if(|current| current == name);
@@ -196,7 +206,7 @@ impl Contexts {
 }
 
 /// Replaces `localhost` with 127.0.0.1, which is the form that coordinators save.
-fn numeric(address: &str) -> String {
+fn normalize_address(address: &str) -> String {
     match address.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),
         None => address.to_owned(),
@@ -209,12 +219,12 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
 
-    fn context(address: &str) -> Context {
-        Context { address: address.into(), secret: Some("canary".into()), ..Context::default() }
+    fn context(address: &str) -> ClusterContext {
+        ClusterContext { address: address.into(), secret: Some("canary".into()), ..ClusterContext::default() }
     }
 
     #[test]
-    fn what_is_written_is_read_and_private() {
+    fn context_file_round_trips_and_is_private() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("deep/contexts.json");
         assert_eq!(read(&file).unwrap().contexts.len(), 0);
@@ -228,32 +238,32 @@ mod tests {
         assert!(!format!("{contexts:?}").contains("canary"));
 
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
-        let refused = read(&file).unwrap_err();
-        assert!(refused.exit == Exit::Denied && refused.message.contains("chmod 600"), "{}", refused.message);
+        let error = read(&file).unwrap_err();
+        assert!(error.exit == ExitReason::Denied && error.message.contains("chmod 600"), "{}", error.message);
     }
 
     #[test]
-    fn names_are_checked_and_the_current_one_goes_with_its_context() {
-        let mut contexts = Contexts { version: 1, ..Contexts::default() };
-        assert_eq!(contexts.put("a b", context("h:1")).unwrap_err().exit, Exit::Usage);
+    fn names_are_validated_and_removal_clears_the_current_context() {
+        let mut contexts = ContextFile { version: 1, ..ContextFile::default() };
+        assert_eq!(contexts.put("a b", context("h:1")).unwrap_err().exit, ExitReason::Usage);
         contexts.put("a", context("h:1")).unwrap();
-        assert_eq!(contexts.at("h:1").map(|c| c.address.as_str()), Some("h:1"));
+        assert_eq!(contexts.find_by_address("h:1").map(|c| c.address.as_str()), Some("h:1"));
         contexts.put("here", context("127.0.0.1:7433")).unwrap();
-        assert!(contexts.at("localhost:7433").is_some() && contexts.at("localhost:1").is_none());
-        assert_eq!(contexts.named("b").unwrap_err().exit, Exit::NotFound);
+        assert!(contexts.find_by_address("localhost:7433").is_some() && contexts.find_by_address("localhost:1").is_none());
+        assert_eq!(contexts.named("b").unwrap_err().exit, ExitReason::NotFound);
         contexts.remove("a").unwrap();
         assert_eq!(contexts.current, None);
     }
 
     #[test]
-    fn the_folder_follows_the_environment() {
-        let of = |pairs: &[(&str, &str)]| {
+    fn config_directory_follows_the_environment() {
+        let directory_for = |pairs: &[(&str, &str)]| {
             let pairs: Vec<(String, String)> = pairs.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
-            folder(&move |name| pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone()))
+            config_directory(&move |name| pairs.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone()))
         };
-        assert_eq!(of(&[("SHEAF_CONFIG_DIR", "/c"), ("HOME", "/h")]), Some("/c".into()));
-        assert_eq!(of(&[("XDG_CONFIG_HOME", "/x"), ("HOME", "/h")]), Some("/x/sheaf".into()));
-        assert_eq!(of(&[("SHEAF_CONFIG_DIR", ""), ("HOME", "/h")]), Some("/h/.config/sheaf".into()));
-        assert_eq!(of(&[]), None);
+        assert_eq!(directory_for(&[("SHEAF_CONFIG_DIR", "/c"), ("HOME", "/h")]), Some("/c".into()));
+        assert_eq!(directory_for(&[("XDG_CONFIG_HOME", "/x"), ("HOME", "/h")]), Some("/x/sheaf".into()));
+        assert_eq!(directory_for(&[("SHEAF_CONFIG_DIR", ""), ("HOME", "/h")]), Some("/h/.config/sheaf".into()));
+        assert_eq!(directory_for(&[]), None);
     }
 }

@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use sheaf_coordinator::{CHECKPOINT_EVERY, Coordinator, CoordinatorOptions};
-use sheaf_dataflow::scratch::Scratch;
-use sheaf_dataflow::stores::StoreOptions;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
-use sheaf_records::retry::Backoff;
-use sheaf_runtime::auth::Role;
-use sheaf_runtime::connect::{Channel, Target, Trust, connect};
-use sheaf_runtime::secret::{SECRET_VARIABLE, Secret};
-use sheaf_runtime::shutdown::{Asked, Shutdown};
+use sheaf_records::retry::ExponentialBackoff;
+use sheaf_runtime::auth::PeerRole;
+use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ConnectionTarget, connect};
+use sheaf_runtime::secret::{ClusterSecret, SECRET_VARIABLE};
+use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use sheaf_runtime::telemetry;
+use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::stores::StoreOptions;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -34,10 +34,10 @@ use tracing::warn;
 pub const STORES_VARIABLE: &str = "SHEAF_EMBEDDED_STORES";
 
 /// gRPC client of the coordinator's job service.
-pub type Client = JobServiceClient<Channel>;
+pub type JobClient = JobServiceClient<ClusterChannel>;
 
 /// gRPC client of the coordinator's service for ad-hoc queries.
-pub type QueryClient = QueryServiceClient<Channel>;
+pub type QueryClient = QueryServiceClient<ClusterChannel>;
 
 /// Configuration of an embedded cluster.
 #[derive(Debug, Clone)]
@@ -65,34 +65,34 @@ pub struct EmbeddedOptions {
 }
 
 /// Time window for crash loop detection.
-const DEATH_WINDOW: Duration = Duration::from_secs(20);
+const CRASH_WINDOW: Duration = Duration::from_secs(20);
 
 /// The run fails after this many crashes within the window without progress, or twice the number of workers if that is
 /// more. A poison shard that crashes its workers is detected before this limit is reached.
-const DEATHS: usize = 8;
+const MAX_CRASHES: usize = 8;
 
 /// A running embedded cluster.
-pub struct Embedded {
+pub struct EmbeddedCluster {
     coordinator: Coordinator,
-    secret: Secret,
-    slots: JoinSet<anyhow::Result<()>>,
-    stop: watch::Sender<Asked>,
-    given_up: watch::Receiver<Option<String>>,
-    _state: Scratch,
+    secret: ClusterSecret,
+    supervisors: JoinSet<anyhow::Result<()>>,
+    stop: watch::Sender<ShutdownRequest>,
+    fatal_error: watch::Receiver<Option<String>>,
+    _state: ScratchDir,
 }
 
-impl Embedded {
+impl EmbeddedCluster {
     /// Starts the coordinator and the worker processes; does not wait for them to join.
     pub async fn start(options: EmbeddedOptions) -> anyhow::Result<Self> {
-        let secret = Secret::generate().context("generate the cluster secret")?;
-        let state = Scratch::new(None, "sheaf-run-").context("create the temporary state directory")?;
+        let secret = ClusterSecret::generate().context("generate the cluster secret")?;
+        let state = ScratchDir::new(None, "sheaf-run-").context("create the temporary state directory")?;
         let coordinator = CoordinatorOptions {
             listen: ([127, 0, 0, 1], 0).into(),
             state: state.path().join("log"),
             state_is_scratch: true,
             store: options.store.clone(),
             stores: options.stores.clone(),
-            trust: Trust::Secret(secret.clone()),
+            trust: ClusterCredentials::Secret(secret.clone()),
             enrolling: None,
             worker_timeout: Duration::from_secs(10),
             running_jobs: options.running_jobs,
@@ -102,29 +102,29 @@ impl Embedded {
             namespace_limits: Default::default(),
             admin: None,
             checkpoint_every: CHECKPOINT_EVERY,
-            duty: Default::default(),
+            background: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
         coordinator.expect_workers(options.workers as usize);
         let (give_up, given_up) = watch::channel(None);
-        let starter = Starter {
+        let starter = WorkerLauncher {
             coordinator: coordinator.address,
-            secret: secret.of(Role::Worker),
+            secret: secret.for_role(PeerRole::Worker),
             spill: state.path().to_owned(),
             pids: Mutex::new(vec![None; options.workers as usize]),
-            deaths: Mutex::default(),
+            crashes: Mutex::default(),
             progress: Box::new(coordinator.progress()),
             give_up,
             options,
         };
-        let (starter, (stop, stopped)) = (Arc::new(starter), Shutdown::by_hand());
+        let (starter, (stop, stopped)) = (Arc::new(starter), ShutdownSignal::manual());
         let first: anyhow::Result<Vec<Child>> = (0..starter.options.workers).map(|slot| starter.spawn(slot)).collect();
         let mut slots = JoinSet::new();
         for (slot, child) in (0..).zip(first?) {
-            slots.spawn(keep(Arc::clone(&starter), slot, child, stopped.clone()));
+            slots.spawn(supervise_worker(Arc::clone(&starter), slot, child, stopped.clone()));
         }
         starter.write_pids()?;
-        Ok(Self { coordinator, secret, slots, stop, given_up, _state: state })
+        Ok(Self { coordinator, secret, supervisors: slots, stop, fatal_error: given_up, _state: state })
     }
 
     /// Returns the coordinator's address.
@@ -133,12 +133,12 @@ impl Embedded {
     }
 
     /// Returns the shared secret that authenticates clients and workers.
-    pub fn secret(&self) -> &Secret {
+    pub fn secret(&self) -> &ClusterSecret {
         &self.secret
     }
 
     /// Connects a job client to the coordinator over gRPC, as for a standalone cluster.
-    pub async fn client(&self) -> anyhow::Result<Client> {
+    pub async fn client(&self) -> anyhow::Result<JobClient> {
         Ok(JobServiceClient::new(self.channel().await?)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
@@ -151,17 +151,17 @@ impl Embedded {
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    async fn channel(&self) -> anyhow::Result<Channel> {
-        let trust = Trust::Secret(self.secret.of(Role::Client));
-        let target = Target { address: self.coordinator.address.to_string(), trust };
+    async fn channel(&self) -> anyhow::Result<ClusterChannel> {
+        let trust = ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client));
+        let target = ConnectionTarget { address: self.coordinator.address.to_string(), trust };
         Ok(connect(&target).await?)
     }
 
     /// Waits until the cluster has failed permanently, and returns the reason: either the workers are in a crash loop
     /// or the coordinator has stopped.
-    pub async fn given_up(&mut self) -> String {
+    pub async fn wait_for_failure(&mut self) -> String {
         let given_up = async {
-            match self.given_up.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()) {
+            match self.fatal_error.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()) {
                 Some(why) => why,
                 None => std::future::pending().await,
             }
@@ -174,9 +174,9 @@ impl Embedded {
 
     /// Stops the workers and the coordinator, and waits until all worker processes have exited.
     pub async fn stop(mut self) -> anyhow::Result<()> {
-        self.stop.send_replace(Asked::ToStop);
+        self.stop.send_replace(ShutdownRequest::Immediate);
         let mut ended = Ok(());
-        while let Some(slot) = self.slots.join_next().await {
+        while let Some(slot) = self.supervisors.join_next().await {
             ended = ended.and(slot.context("stop a worker").flatten());
         }
         self.coordinator.stop().await?;
@@ -185,48 +185,49 @@ impl Embedded {
 }
 
 /// Spawns worker processes and tracks their crashes.
-struct Starter {
+struct WorkerLauncher {
     coordinator: SocketAddr,
-    secret: Secret,
+    secret: ClusterSecret,
     /// The run's temporary directory. Spill files of killed workers are deleted with it.
     spill: PathBuf,
     options: EmbeddedOptions,
     pids: Mutex<Vec<Option<u32>>>,
-    deaths: Mutex<Deaths>,
+    crashes: Mutex<CrashHistory>,
     progress: Box<dyn Fn() -> u64 + Send + Sync>,
     give_up: watch::Sender<Option<String>>,
 }
 
 /// Recent worker exits since the cluster last made progress.
 #[derive(Default)]
-struct Deaths {
+struct CrashHistory {
     progress: u64,
     recent: VecDeque<(Instant, String)>,
 }
 
-impl Deaths {
+impl CrashHistory {
     /// Records a worker exit. Returns the list of exit statuses once there are `limit` of them.
-    fn note(&mut self, ending: String, progress: u64, limit: usize) -> Option<String> {
+    fn record_crash(&mut self, ending: String, progress: u64, limit: usize) -> Option<String> {
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.recent.clear();
         }
-        self.recent.retain(|(when, _)| when.elapsed() < DEATH_WINDOW);
+        self.recent.retain(|(when, _)| when.elapsed() < CRASH_WINDOW);
         self.recent.push_back((Instant::now(), ending));
         let endings = || self.recent.iter().map(|(_, ending)| ending.as_str()).collect::<Vec<_>>().join(", ");
         (self.recent.len() >= limit).then(endings)
     }
 }
 
-impl Starter {
+impl WorkerLauncher {
     /// Records that a worker exited. Returns true, and fails the run, if that makes it a crash loop.
-    fn ended(&self, slot: u32, pid: Option<u32>, ending: String) -> bool {
+    fn handle_worker_exit(&self, slot: u32, pid: Option<u32>, ending: String) -> bool {
         warn!(slot, pid, ending, "worker process exited; restarting it");
-        let limit = DEATHS.max(2 * self.options.workers as usize);
-        let mut deaths = self.deaths.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(endings) = deaths.note(ending, (self.progress)(), limit) else { return false };
+        let limit = MAX_CRASHES.max(2 * self.options.workers as usize);
+        let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(endings) = crashes.record_crash(ending, (self.progress)(), limit) else { return false };
         let why = format!(
-            "worker processes keep crashing ({endings}): {limit} exits within {} s without progress; run with SHEAF_LOG=info to see why",
-            DEATH_WINDOW.as_secs()
+            "worker processes keep crashing ({endings}): {limit} exits within {} s without progress; run with \
+             SHEAF_LOG=info to see why",
+            CRASH_WINDOW.as_secs()
         );
         self.give_up.send_replace(Some(why));
         true
@@ -273,31 +274,36 @@ impl Starter {
 }
 
 /// Supervises one worker process until the cluster stops, restarting it with backoff whenever it exits.
-async fn keep(starter: Arc<Starter>, slot: u32, mut child: Child, mut stop: Shutdown) -> anyhow::Result<()> {
-    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+async fn supervise_worker(
+    launcher: Arc<WorkerLauncher>,
+    slot: u32,
+    mut child: Child,
+    mut stop: ShutdownSignal,
+) -> anyhow::Result<()> {
+    let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
         let (pid, began) = (child.id(), Instant::now());
         let ending = tokio::select! {
             ending = child.wait() => ending,
-            _ = stop.asked(Asked::ToStop) => {
+            _ = stop.wait_for(ShutdownRequest::Immediate) => {
                 // Killing fails only if the process has already exited, which is fine.
                 let _ = child.start_kill();
                 child.wait().await.context("wait for a worker to exit")?;
                 return Ok(());
             }
         };
-        if starter.ended(slot, pid, ending.map_or_else(|e| e.to_string(), |status| status.to_string())) {
+        if launcher.handle_worker_exit(slot, pid, ending.map_or_else(|e| e.to_string(), |status| status.to_string())) {
             return Ok(());
         }
-        if began.elapsed() >= DEATH_WINDOW {
+        if began.elapsed() >= CRASH_WINDOW {
             backoff.reset();
         }
         tokio::select! {
-            () = tokio::time::sleep(backoff.pause()) => {}
-            _ = stop.asked(Asked::ToStop) => return Ok(()),
+            () = tokio::time::sleep(backoff.next_delay()) => {}
+            _ = stop.wait_for(ShutdownRequest::Immediate) => return Ok(()),
         }
-        child = starter.spawn(slot)?;
-        starter.write_pids()?;
+        child = launcher.spawn(slot)?;
+        launcher.write_pids()?;
     }
 }
 
@@ -306,15 +312,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deaths_count_until_something_gets_done() {
-        let mut deaths = Deaths::default();
+    fn progress_resets_the_crash_count() {
+        let mut crashes = CrashHistory::default();
         for _ in 0..4 {
-            assert_eq!(deaths.note("killed".into(), 0, 5), None);
+            assert_eq!(crashes.record_crash("killed".into(), 0, 5), None);
         }
-        assert_eq!(deaths.note("killed".into(), 1, 5), None);
+        assert_eq!(crashes.record_crash("killed".into(), 1, 5), None);
         for _ in 0..3 {
-            assert_eq!(deaths.note("killed".into(), 1, 5), None);
+            assert_eq!(crashes.record_crash("killed".into(), 1, 5), None);
         }
-        assert_eq!(deaths.note("gone".into(), 1, 5).as_deref(), Some("killed, killed, killed, killed, gone"));
+        assert_eq!(crashes.record_crash("gone".into(), 1, 5).as_deref(), Some("killed, killed, killed, killed, gone"));
     }
 }

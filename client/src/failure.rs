@@ -1,42 +1,42 @@
 //! Command errors: a message for the user and an exit code for scripts.
 
 use sheaf_coordinator::consensus::ConsensusError;
-use sheaf_dataflow::error::DataError;
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::exit::ExitReason;
 use sheaf_records::registry::RegistryError;
 use sheaf_runtime::admin::AdminAddressError;
 use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
 use sheaf_runtime::pki::PkiError;
 use sheaf_runtime::tls::TlsError;
+use sheaf_storage::error::DataError;
 use sheaf_worker::WorkerError;
 use tonic::Status;
 
 /// The error of a failed command.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CommandError {
     /// Exit code of the program.
-    pub exit: Exit,
+    pub exit: ExitReason,
     /// The message printed after `error:`; empty if the error has already been printed.
     pub message: String,
 }
 
-impl Failure {
+impl CommandError {
     /// Creates an error with the given exit code.
-    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+    pub fn new(exit: ExitReason, message: impl Into<String>) -> Self {
         Self { exit, message: message.into() }
     }
 
     /// Creates an error for invalid arguments or an invalid job (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Exit::Usage, message)
+        Self::new(ExitReason::Usage, message)
     }
 }
 
-impl From<anyhow::Error> for Failure {
+impl From<anyhow::Error> for CommandError {
     fn from(error: anyhow::Error) -> Self {
-        let exit = exit_of_cause(&error);
-        match error.downcast::<Fault>() {
+        let exit = exit_code_for_chain(&error);
+        match error.downcast::<ExecutionError>() {
             Ok(fault) => fault.into(),
             Err(error) => Self::new(exit, format!("{error:#}")),
         }
@@ -45,31 +45,31 @@ impl From<anyhow::Error> for Failure {
 
 /// Returns the exit code for the first error in the chain that implies one, such as a connection, certificate or
 /// address error.
-fn exit_of_cause(error: &anyhow::Error) -> Exit {
-    let of = |cause: &(dyn std::error::Error + 'static)| {
+fn exit_code_for_chain(error: &anyhow::Error) -> ExitReason {
+    let exit_code_for = |cause: &(dyn std::error::Error + 'static)| {
         let connect = cause.downcast_ref::<ConnectError>().map(ConnectError::exit);
         let connect = connect.or_else(|| cause.downcast_ref::<WorkerError>().map(WorkerError::exit));
-        let connect = connect.or_else(|| cause.downcast_ref::<ConsensusError>().map(exit_of_log));
-        let ours =
+        let connect = connect.or_else(|| cause.downcast_ref::<ConsensusError>().map(exit_code_for_log_error));
+        let is_configuration_error =
             cause.is::<TlsError>() || cause.is::<ListenError>() || cause.is::<AdminAddressError>() || cause.is::<PkiError>();
-        connect.or_else(|| ours.then_some(Exit::Usage))
+        connect.or_else(|| is_configuration_error.then_some(ExitReason::Usage))
     };
-    error.chain().find_map(of).unwrap_or(Exit::Failed)
+    error.chain().find_map(exit_code_for).unwrap_or(ExitReason::Failed)
 }
 
-impl From<PkiError> for Failure {
+impl From<PkiError> for CommandError {
     fn from(error: PkiError) -> Self {
         Self::usage(error.to_string())
     }
 }
 
-impl From<TlsError> for Failure {
+impl From<TlsError> for CommandError {
     fn from(error: TlsError) -> Self {
         Self::usage(error.to_string())
     }
 }
 
-impl From<JoinError> for Failure {
+impl From<JoinError> for CommandError {
     fn from(error: JoinError) -> Self {
         Self::new(error.exit(), error.to_string())
     }
@@ -77,48 +77,48 @@ impl From<JoinError> for Failure {
 
 /// Returns the exit code for a Raft log error. Storage errors get their own code, because a restart can succeed once
 /// disk space is free.
-fn exit_of_log(error: &ConsensusError) -> Exit {
+fn exit_code_for_log_error(error: &ConsensusError) -> ExitReason {
     match error {
-        ConsensusError::Stopped { .. } | ConsensusError::Storage { .. } => Exit::LogStopped,
-        _ => Exit::Failed,
+        ConsensusError::Stopped { .. } | ConsensusError::Storage { .. } => ExitReason::LogStopped,
+        _ => ExitReason::Failed,
     }
 }
 
-impl From<ConnectError> for Failure {
+impl From<ConnectError> for CommandError {
     fn from(error: ConnectError) -> Self {
         Self::new(error.exit(), error.to_string())
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        Self::new(exit_of(fault.kind), fault.message)
+impl From<ExecutionError> for CommandError {
+    fn from(fault: ExecutionError) -> Self {
+        Self::new(exit_code_for_kind(fault.kind), fault.message)
     }
 }
 
-impl From<DataError> for Failure {
+impl From<DataError> for CommandError {
     fn from(error: DataError) -> Self {
-        Fault::from(error).into()
+        ExecutionError::from(error).into()
     }
 }
 
-impl From<RegistryError> for Failure {
+impl From<RegistryError> for CommandError {
     fn from(error: RegistryError) -> Self {
         Self::new(error.exit(), error.to_string())
     }
 }
 
-impl From<tonic::Status> for Failure {
+impl From<tonic::Status> for CommandError {
     fn from(status: tonic::Status) -> Self {
         let exit = match status.code() {
-            tonic::Code::NotFound => Exit::NotFound,
-            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => Exit::Denied,
-            tonic::Code::InvalidArgument | tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => Exit::Usage,
-            _ if is_transient(&status) => Exit::Unreachable,
-            _ => Exit::Failed,
+            tonic::Code::NotFound => ExitReason::NotFound,
+            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => ExitReason::Denied,
+            tonic::Code::InvalidArgument | tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => ExitReason::Usage,
+            _ if is_transient(&status) => ExitReason::Unreachable,
+            _ => ExitReason::Failed,
         };
         let message = match exit {
-            Exit::Unreachable => format!("lost the connection to the coordinator: {}", status.message()),
+            ExitReason::Unreachable => format!("lost the connection to the coordinator: {}", status.message()),
             _ => status.message().to_owned(),
         };
         Self::new(exit, message)
@@ -126,11 +126,11 @@ impl From<tonic::Status> for Failure {
 }
 
 /// Returns the exit code for a kind of job failure.
-pub fn exit_of(kind: Kind) -> Exit {
+pub fn exit_code_for_kind(kind: ExecutionErrorKind) -> ExitReason {
     match kind {
-        Kind::Job => Exit::Usage,
-        Kind::Data | Kind::Internal | Kind::Deadline => Exit::Failed,
-        Kind::Limit => Exit::Limit,
+        ExecutionErrorKind::Job => ExitReason::Usage,
+        ExecutionErrorKind::Data | ExecutionErrorKind::Internal | ExecutionErrorKind::Deadline => ExitReason::Failed,
+        ExecutionErrorKind::Limit => ExitReason::Limit,
     }
 }
 
@@ -138,6 +138,7 @@ pub fn exit_of(kind: Kind) -> Exit {
 pub fn is_transient(status: &Status) -> bool {
     use tonic::Code;
     // Transport errors have a source error, but statuses that a service returns do not.
-    let broken = std::error::Error::source(status).is_some();
-    status.code() == Code::Unavailable || (broken && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
+    let is_transport_error = std::error::Error::source(status).is_some();
+    status.code() == Code::Unavailable
+        || (is_transport_error && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
 }

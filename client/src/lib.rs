@@ -10,8 +10,8 @@ pub mod connect;
 pub mod context;
 pub mod embedded;
 pub mod failure;
-mod files;
 mod machine_memory;
+mod open_file_limit;
 mod proposal;
 pub mod render;
 mod report;
@@ -23,8 +23,8 @@ use std::process::ExitCode;
 
 /// Runs the program: parses the arguments, executes the command and returns the exit code.
 pub fn main() -> ExitCode {
-    allocator::settle();
-    files::raise_limit();
+    allocator::configure();
+    open_file_limit::raise_limit();
     match cli::parse() {
         Ok(arguments) => command::dispatch(arguments).into(),
         Err(exit) => exit.into(),

@@ -26,7 +26,7 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let (groups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
     let mut limits = Vec::new();
     for mount in mounts.lines().filter_map(CgroupMount::parse) {
-        let Some(own) = mount.own_folder(&groups) else { continue };
+        let Some(own) = mount.process_cgroup_directory(&groups) else { continue };
         let files: &[&str] = if mount.is_v2 { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
         for folder in own.ancestors().take_while(|folder| folder.starts_with(mount.point)) {
             // Without a limit, cgroup v2 reports "max", and v1 reports a huge number.
@@ -56,23 +56,23 @@ impl<'a> CgroupMount<'a> {
         let (root, point) = (mount.nth(3)?, mount.next()?);
         match (filesystem.next()?, filesystem.nth(1)?) {
             ("cgroup2", _) => Some(Self { root, point, is_v2: true }),
-            ("cgroup", options) if names_memory(options) => Some(Self { root, point, is_v2: false }),
+            ("cgroup", options) if has_memory_controller(options) => Some(Self { root, point, is_v2: false }),
             _ => None,
         }
     }
 
     /// Returns the directory of this process's cgroup, given the contents of `/proc/self/cgroup`.
-    fn own_folder(&self, groups: &str) -> Option<PathBuf> {
+    fn process_cgroup_directory(&self, groups: &str) -> Option<PathBuf> {
         let group = groups.lines().find_map(|line| {
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-            let is_match = if self.is_v2 { controllers.is_empty() } else { names_memory(controllers) };
+            let is_match = if self.is_v2 { controllers.is_empty() } else { has_memory_controller(controllers) };
             is_match.then_some(group)
         })?;
         Some(Path::new(self.point).join(Path::new(group).strip_prefix(self.root).unwrap_or(Path::new(""))))
     }
 }
 
-fn names_memory(list: &str) -> bool {
+fn has_memory_controller(list: &str) -> bool {
     list.split(',').any(|name| name == "memory")
 }
 

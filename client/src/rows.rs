@@ -15,8 +15,8 @@ use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 
 pub use formulas::escape_formulas;
-pub use sink::{Closed, Sink, write_failure};
-pub use writer::Writer;
+pub use sink::{BrokenPipeFlag, OutputSink, write_failure};
+pub use writer::RowWriter;
 
 /// The header of a column in a terminal table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,32 +27,32 @@ pub struct ColumnHead {
     pub numeric: bool,
     /// True if values must not be truncated, because that would change their meaning: numbers, dates, times and
     /// Booleans.
-    pub whole: bool,
+    pub no_truncation: bool,
 }
 
 /// Rows formatted as strings for a terminal table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cells {
+pub struct TableCells {
     /// Columns in order.
     pub columns: Vec<ColumnHead>,
     /// Formatted values by row; `None` is null.
     pub rows: Vec<Vec<Option<String>>>,
 }
 
-impl Cells {
+impl TableCells {
     /// Creates an empty table with the columns of `schema`.
     pub fn new(schema: &Schema) -> Self {
         let head = |field: &FieldRef| {
             let (name, kind) = (field.name().clone(), field.data_type());
             let numeric = kind.is_numeric();
-            ColumnHead { name, numeric, whole: numeric || kind.is_temporal() || *kind == DataType::Boolean }
+            ColumnHead { name, numeric, no_truncation: numeric || kind.is_temporal() || *kind == DataType::Boolean }
         };
         Self { columns: schema.fields().iter().map(head).collect(), rows: Vec::new() }
     }
 
     /// Formats and appends a record batch.
     pub fn add(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
-        let rows = in_utc(rows)?;
+        let rows = convert_to_utc(rows)?;
         let options = FormatOptions::default();
         let formatters = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
         let formatters = formatters.collect::<Result<Vec<_>, _>>()?;
@@ -68,15 +68,15 @@ impl Cells {
 }
 
 /// Converts every timestamp column that has a time zone to UTC.
-fn in_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    replaced(rows, |field| match field.data_type() {
+fn convert_to_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    cast_columns(rows, |field| match field.data_type() {
         DataType::Timestamp(unit, Some(zone)) if zone.as_ref() != "UTC" => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
         _ => None,
     })
 }
 
 /// Casts each column for which `to` returns a type. A cast to a string uses Arrow's display format.
-fn replaced(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
+fn cast_columns(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
     let schema = rows.schema();
     if schema.fields().iter().all(|field| to(field).is_none()) {
         return Ok(rows.clone());
@@ -86,7 +86,7 @@ fn replaced(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Resu
         let (field, column) = match to(field) {
             None => (Arc::clone(field), Arc::clone(column)),
             Some(kind) => {
-                let column = if kind == DataType::Utf8 { as_text(column)? } else { cast(column, &kind)? };
+                let column = if kind == DataType::Utf8 { format_as_strings(column)? } else { cast(column, &kind)? };
                 (Arc::new(field.as_ref().clone().with_data_type(kind)), column)
             }
         };
@@ -97,7 +97,7 @@ fn replaced(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Resu
     RecordBatch::try_new(schema, columns)
 }
 
-fn as_text(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+fn format_as_strings(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let options = FormatOptions::default();
     let text = ArrayFormatter::try_new(column, &options)?;
     let value = |row| match column.is_null(row) {

@@ -6,30 +6,30 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use sheaf_proto::v1::{self, watch_job_response::Event};
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
-use crate::connect::{Place, connect};
-use crate::embedded::Client;
-use crate::failure::{Failure, is_transient};
-use crate::render::{Phase, Progress};
+use crate::connect::{ClusterConnection, connect};
+use crate::embedded::JobClient;
+use crate::failure::{CommandError, is_transient};
+use crate::render::{PhaseTracker, ProgressReporter};
 
 /// Time after which the client stops trying to reconnect to the coordinator.
-const PATIENCE: Duration = Duration::from_secs(600);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The delay before the first reconnection attempt. It doubles after each failure, up to [`MAX_BACKOFF`].
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Interval between two requests for the reason why a job is waiting.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The outcome of a finished job.
 #[derive(Debug)]
-pub struct Ended {
+pub struct WatchOutcome {
     /// The exit code that corresponds to the outcome.
-    pub exit: Exit,
+    pub exit: ExitReason,
     /// The error message, or an empty string if the job succeeded.
     pub message: String,
     /// The error in the job file, with its position, if there is one.
@@ -39,22 +39,29 @@ pub struct Ended {
 }
 
 /// Watches a job until it finishes, without reconnecting.
-pub async fn watch(client: &mut Client, job: &str, progress: &Progress) -> Result<Ended, Failure> {
-    let mut viewer = Viewer::new(progress);
-    match attend(client, job, &mut viewer, None).await? {
-        Some(end) => ended(end),
-        None => Err(Failure::new(Exit::Unreachable, "the coordinator closed the event stream before the job finished")),
+pub async fn watch(client: &mut JobClient, job: &str, progress: &ProgressReporter) -> Result<WatchOutcome, CommandError> {
+    let mut viewer = EventViewer::new(progress);
+    match consume_events(client, job, &mut viewer, None).await? {
+        Some(end) => parse_outcome(end),
+        None => {
+            Err(CommandError::new(ExitReason::Unreachable, "the coordinator closed the event stream before the job finished"))
+        }
     }
 }
 
 /// Watches a job until it finishes, reconnecting if the coordinator restarts.
-pub async fn follow(place: &Place, client: Client, job: &str, progress: &Progress) -> Result<Ended, Failure> {
-    let mut viewer = Viewer::new(progress);
-    viewer.leaves = true;
+pub async fn follow(
+    place: &ClusterConnection,
+    client: JobClient,
+    job: &str,
+    progress: &ProgressReporter,
+) -> Result<WatchOutcome, CommandError> {
+    let mut viewer = EventViewer::new(progress);
+    viewer.detach_on_drop = true;
     let mut client = client;
     loop {
-        let lost = match attend(&mut client, job, &mut viewer, Some(LOOK_EVERY)).await {
-            Ok(Some(end)) => return ended(end),
+        let lost = match consume_events(&mut client, job, &mut viewer, Some(STATUS_POLL_INTERVAL)).await {
+            Ok(Some(end)) => return parse_outcome(end),
             Ok(None) => "the event stream was closed".to_owned(),
             Err(status) if is_transient(&status) => status.message().to_owned(),
             Err(status) => return Err(status.into()),
@@ -69,18 +76,22 @@ pub async fn follow(place: &Place, client: Client, job: &str, progress: &Progres
 }
 
 /// Reconnects with exponential backoff. `lost` is the reason why the last connection ended.
-pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
-    let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
+pub async fn reconnect(place: &ClusterConnection, lost: &str) -> Result<JobClient, CommandError> {
+    let (began, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff).await;
         match connect(place).await {
             Ok(client) => return Ok(client),
-            Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
-            Err(failure) if began.elapsed() > PATIENCE => {
-                let message = format!("{}; the connection was lost {} minutes ago: {lost}", failure.message, PATIENCE.as_secs() / 60);
-                return Err(Failure::new(Exit::Unreachable, message));
+            Err(failure) if failure.exit != ExitReason::Unreachable => return Err(failure),
+            Err(failure) if began.elapsed() > RECONNECT_TIMEOUT => {
+                let message = format!(
+                    "{}; the connection was lost {} minutes ago: {lost}",
+                    failure.message,
+                    RECONNECT_TIMEOUT.as_secs() / 60
+                );
+                return Err(CommandError::new(ExitReason::Unreachable, message));
             }
-            Err(_) => pause = (pause * 2).min(LONGEST_PAUSE),
+            Err(_) => backoff = (backoff * 2).min(MAX_BACKOFF),
         }
     }
 }
@@ -88,22 +99,22 @@ pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
 /// Consumes the events of one connection. Returns the final event, or `None` if the stream ends without it.
 ///
 /// If `poll_interval` is set, also polls for the reason why the job is waiting.
-async fn attend(
-    client: &mut Client,
+async fn consume_events(
+    client: &mut JobClient,
     job: &str,
-    viewer: &mut Viewer<'_>,
-    look: Option<Duration>,
+    viewer: &mut EventViewer<'_>,
+    poll_interval: Option<Duration>,
 ) -> Result<Option<v1::JobEnded>, Status> {
     let mut events = client.watch_job(v1::WatchJobRequest { job: job.to_owned() }).await?.into_inner();
-    viewer.attach();
-    let mut looks = tokio::time::interval(look.unwrap_or(PATIENCE));
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    viewer.begin_replay();
+    let mut poll_timer = tokio::time::interval(poll_interval.unwrap_or(RECONNECT_TIMEOUT));
+    poll_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let event = tokio::select! {
             event = events.message() => event?,
-            _ = looks.tick(), if look.is_some() => {
-                let seen = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
-                viewer.waiting(&seen.job.unwrap_or_default().waiting);
+            _ = poll_timer.tick(), if poll_interval.is_some() => {
+                let response = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
+                viewer.report_wait_reason(&response.job.unwrap_or_default().waiting);
                 continue;
             }
         };
@@ -113,7 +124,7 @@ async fn attend(
                 viewer.end();
                 return Ok(Some(end));
             }
-            Some(Some(event)) => viewer.see(event),
+            Some(Some(event)) => viewer.handle_event(event),
             Some(None) => {}
         }
     }
@@ -123,51 +134,51 @@ async fn attend(
 ///
 /// Every new connection replays the events from the start of the job. Phases always arrive in the same order, so the
 /// viewer counts those that it has shown and skips them in a replay.
-struct Viewer<'a> {
-    progress: &'a Progress,
+struct EventViewer<'a> {
+    progress: &'a ProgressReporter,
     /// The phase that is currently displayed.
-    open: Option<Phase>,
+    active_phase: Option<PhaseTracker>,
     /// The number of phases that were shown as started.
     started: usize,
     /// The number of phases that were shown as finished.
     finished: usize,
     /// The number of phases that have started on the current connection.
-    at: usize,
+    phases_received: usize,
     /// The last step that was shown for the active phase.
     step: Option<u64>,
     /// The messages that were shown, by timestamp and text.
-    said: BTreeSet<(u64, String)>,
+    shown_messages: BTreeSet<(u64, String)>,
     /// The reason why the job was waiting at the last poll, without its details.
-    waits: String,
+    wait_reason: String,
     /// Whether the job keeps running when the viewer is dropped, so that its phase must not be reported as interrupted.
-    leaves: bool,
+    detach_on_drop: bool,
 }
 
-impl Drop for Viewer<'_> {
+impl Drop for EventViewer<'_> {
     fn drop(&mut self) {
-        if let (true, Some(phase)) = (self.leaves, self.open.take()) {
-            phase.leave();
+        if let (true, Some(phase)) = (self.detach_on_drop, self.active_phase.take()) {
+            phase.detach();
         }
     }
 }
 
-impl<'a> Viewer<'a> {
-    fn new(progress: &'a Progress) -> Self {
-        Viewer {
+impl<'a> EventViewer<'a> {
+    fn new(progress: &'a ProgressReporter) -> Self {
+        EventViewer {
             progress,
-            open: None,
+            active_phase: None,
             started: 0,
             finished: 0,
-            at: 0,
+            phases_received: 0,
             step: None,
-            said: BTreeSet::new(),
-            waits: String::new(),
-            leaves: false,
+            shown_messages: BTreeSet::new(),
+            wait_reason: String::new(),
+            detach_on_drop: false,
         }
     }
 
-    fn attach(&mut self) {
-        self.at = 0;
+    fn begin_replay(&mut self) {
+        self.phases_received = 0;
     }
 
     fn note(&self, text: &str) {
@@ -175,26 +186,26 @@ impl<'a> Viewer<'a> {
     }
 
     /// Prints why the job is waiting if the reason has changed. A change in the details alone is not printed.
-    fn waiting(&mut self, why: &str) {
-        let reason = why.split([':', ';']).next().unwrap_or_default().trim_matches(|c: char| c.is_ascii_digit());
-        if reason != self.waits {
-            self.waits = reason.to_owned();
-            if !why.is_empty() {
-                self.note(&format!("job status: {why}"));
+    fn report_wait_reason(&mut self, message: &str) {
+        let reason = message.split([':', ';']).next().unwrap_or_default().trim_matches(|c: char| c.is_ascii_digit());
+        if reason != self.wait_reason {
+            self.wait_reason = reason.to_owned();
+            if !message.is_empty() {
+                self.note(&format!("job status: {message}"));
             }
         }
     }
 
     /// Ends the active phase, if any, because the job has finished.
     fn end(&mut self) {
-        drop(self.open.take());
+        drop(self.active_phase.take());
     }
 
-    fn see(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::PhaseStarted(started) => self.start(started),
             Event::PhaseProgress(p) => {
-                if let Some(phase) = self.current() {
+                if let Some(phase) = self.current_phase() {
                     phase.set_total(p.total);
                     phase.set(p.done);
                     phase.set_rows(p.rows, p.workers);
@@ -202,68 +213,71 @@ impl<'a> Viewer<'a> {
             }
             Event::StepFinished(step) => self.step(&step),
             Event::PhaseFinished(_) => {
-                if self.at > self.finished {
-                    self.finished = self.at;
-                    if let Some(phase) = self.open.take() {
+                if self.phases_received > self.finished {
+                    self.finished = self.phases_received;
+                    if let Some(phase) = self.active_phase.take() {
                         phase.finish();
                     }
                 }
             }
-            Event::Note(note) => self.say(0, note.text),
-            Event::Log(line) if matches!(line.level.as_str(), "warn" | "error") => self.say(line.time_ms, line.text),
+            Event::Note(note) => self.show_once(0, note.text),
+            Event::Log(line) if matches!(line.level.as_str(), "warn" | "error") => self.show_once(line.time_ms, line.text),
             Event::Log(_) | Event::Ended(_) => {}
         }
     }
 
     fn start(&mut self, started: v1::PhaseStarted) {
-        self.at += 1;
-        if self.at > self.started {
-            self.started = self.at;
+        self.phases_received += 1;
+        if self.phases_received > self.started {
+            self.started = self.phases_received;
             self.step = None;
             let v1::PhaseStarted { phase, detail } = started;
             let name = if detail.is_empty() { phase } else { format!("{phase} ({detail})") };
-            self.open = Some(self.progress.phase(&name, None, "shards"));
+            self.active_phase = Some(self.progress.phase(&name, None, "shards"));
         }
     }
 
     /// Returns the active phase, unless the replay on this connection has not reached it yet.
-    fn current(&self) -> Option<&Phase> {
-        self.open.as_ref().filter(|_| self.at == self.started)
+    fn current_phase(&self) -> Option<&PhaseTracker> {
+        self.active_phase.as_ref().filter(|_| self.phases_received == self.started)
     }
 
     fn step(&mut self, step: &v1::StepFinished) {
         let fresh = self.step.is_none_or(|shown| step.step > shown);
-        if let (true, Some(phase), Some(loss)) = (fresh, self.current(), step.report.get("loss")) {
+        if let (true, Some(phase), Some(loss)) = (fresh, self.current_phase(), step.report.get("loss")) {
             let rounds = ["trees", "epochs"].into_iter().find_map(|unit| Some((*step.report.get(unit)? as u64, unit)));
             phase.step(step.step, *loss, rounds);
             self.step = Some(step.step);
         }
     }
 
-    fn say(&mut self, time_ms: u64, text: String) {
-        if self.said.insert((time_ms, text.clone())) {
+    fn show_once(&mut self, time_ms: u64, text: String) {
+        if self.shown_messages.insert((time_ms, text.clone())) {
             self.note(&text);
         }
     }
 }
 
-fn ended(end: v1::JobEnded) -> Result<Ended, Failure> {
-    let exit = exit_of(&end.state, end.kind());
+fn parse_outcome(end: v1::JobEnded) -> Result<WatchOutcome, CommandError> {
+    let exit = exit_code_for(&end.state, end.kind());
     let result = match end.result.as_str() {
         "" => None,
-        text => Some(serde_json::from_str(text).map_err(|e| Failure::new(Exit::Failed, format!("failed to parse the job result: {e}")))?),
+        text => Some(
+            serde_json::from_str(text)
+                .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to parse the job result: {e}")))?,
+        ),
     };
-    Ok(Ended { exit, message: end.message, error: end.error, result })
+    Ok(WatchOutcome { exit, message: end.message, error: end.error, result })
 }
 
 /// Returns the exit code for a job's final state and kind of failure.
-pub fn exit_of(state: &str, kind: v1::FailKind) -> Exit {
+pub fn exit_code_for(state: &str, kind: v1::FailKind) -> ExitReason {
     match (state, kind) {
-        ("succeeded", _) => Exit::Done,
-        ("cancelled", _) => Exit::Cancelled,
-        (_, v1::FailKind::Job) => Exit::Usage,
-        (_, v1::FailKind::Limit) => Exit::Limit,
-        _ => Exit::Failed,
+        ("succeeded", _) => ExitReason::Done,
+        ("cancelled", _) => ExitReason::Cancelled,
+        (_, v1::FailKind::Job) => ExitReason::Usage,
+        (_, v1::FailKind::Limit) => ExitReason::Limit,
+        _ => ExitReason::Failed,
     }
 }
 
@@ -286,7 +300,7 @@ pub const CANCEL_GRACE: Duration = Duration::from_secs(5);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::render::progress::caught::caught;
+    use crate::render::progress::capture::capture_progress;
 
     fn started(phase: &str) -> Event {
         Event::PhaseStarted(v1::PhaseStarted { phase: phase.into(), detail: String::new() })
@@ -305,20 +319,20 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_shown_twice() {
-        let (progress, caught) = caught();
-        let mut viewer = Viewer::new(&progress);
-        viewer.attach();
+    fn replayed_events_are_not_shown_twice() {
+        let (progress, caught) = capture_progress();
+        let mut viewer = EventViewer::new(&progress);
+        viewer.begin_replay();
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(1), step(2)] {
-            viewer.see(event);
+            viewer.handle_event(event);
         }
         // The coordinator restarts and replays every event. Training resumes from a checkpoint.
-        viewer.attach();
+        viewer.begin_replay();
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(2), warning(9), step(3)] {
-            viewer.see(event);
+            viewer.handle_event(event);
         }
         assert_eq!(viewer.step, Some(3));
-        viewer.see(finished("train"));
+        viewer.handle_event(finished("train"));
         viewer.end();
         let text = caught.text();
         let lines: Vec<&str> = text.lines().map(|l| l.split(" in ").next().unwrap_or(l)).collect();
@@ -326,18 +340,18 @@ mod tests {
     }
 
     #[test]
-    fn why_a_job_waits_is_said_when_it_changes() {
-        let (progress, caught) = caught();
-        let mut viewer = Viewer::new(&progress);
+    fn wait_reason_is_shown_only_when_it_changes() {
+        let (progress, caught) = capture_progress();
+        let mut viewer = EventViewer::new(&progress);
         for why in ["", "waits for workers: 8 shards", "waits for workers: 7 shards", "", "waits for its turn: 1 ahead"] {
-            viewer.waiting(why);
+            viewer.report_wait_reason(why);
         }
         let text = caught.text();
         assert_eq!(text, "job status: waits for workers: 8 shards\njob status: waits for its turn: 1 ahead\n");
     }
 
     #[test]
-    fn only_broken_connections_are_tried_again() {
+    fn only_connection_errors_are_transient() {
         assert!(is_transient(&Status::unavailable("stopping")));
         for status in [Status::not_found("x"), Status::unauthenticated("x"), Status::internal("x"), Status::unknown("x")] {
             assert!(!is_transient(&status), "{status:?}");

@@ -91,23 +91,23 @@ impl Rows {
         self.column(name, &DataType::Float64).as_primitive::<Float64Type>().iter().collect()
     }
 
-    fn whole(&self, name: &str) -> Vec<i64> {
+    fn integers(&self, name: &str) -> Vec<i64> {
         let column = self.column(name, &DataType::Int64);
         assert_eq!(column.null_count(), 0, "{name}");
         column.as_primitive::<Int64Type>().values().to_vec()
     }
 
-    fn texts(&self, name: &str) -> Vec<Option<String>> {
+    fn strings(&self, name: &str) -> Vec<Option<String>> {
         self.column(name, &DataType::Utf8).as_string::<i32>().iter().map(|v| v.map(str::to_owned)).collect()
     }
 
     /// Returns a timestamp column in microseconds since the Unix epoch.
-    fn moments(&self, name: &str) -> Vec<i64> {
-        self.whole(name)
+    fn timestamps(&self, name: &str) -> Vec<i64> {
+        self.integers(name)
     }
 }
 
-fn made(name: &str, rows: u64) -> tempfile::TempDir {
+fn generate_dataset(name: &str, rows: u64) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().to_owned();
     generate(&GenerateOptions { name: name.into(), rows, seed: 7, out, files: None, threads: 1 }, &|_: u64| {}).unwrap();
@@ -124,8 +124,8 @@ fn close(a: Option<f64>, b: Option<f64>) -> bool {
 /// Reference implementation: returns each patient's latest non-null value of a lab test before [`AS_OF`].
 async fn latest(demo: &Demo, test: &str) -> BTreeMap<i64, f64> {
     let labs = demo.rows("SELECT * FROM lab_results").await;
-    let (patients, moments, ids) = (labs.whole("patient_id"), labs.moments("at"), labs.whole("lab_id"));
-    let (tests, values) = (labs.texts("test"), labs.numbers("value"));
+    let (patients, moments, ids) = (labs.integers("patient_id"), labs.timestamps("at"), labs.integers("lab_id"));
+    let (tests, values) = (labs.strings("test"), labs.numbers("value"));
     let mut best: BTreeMap<i64, ((i64, i64), f64)> = BTreeMap::new();
     for row in 0..labs.len() {
         let Some(value) = values[row] else { continue };
@@ -142,11 +142,11 @@ async fn latest(demo: &Demo, test: &str) -> BTreeMap<i64, f64> {
 }
 
 #[tokio::test]
-async fn diabetes_risk_prepares_what_it_says() {
-    let folder = made("diabetes-risk", 1_000);
+async fn diabetes_risk_sql_matches_reference() {
+    let folder = generate_dataset("diabetes-risk", 1_000);
     let demo = Demo::new("diabetes-risk", folder.path(), 1).await;
     let rows = demo.rows(&format!("SELECT * FROM ({}) ORDER BY patient_id", demo.prepare)).await;
-    let ids = rows.whole("patient_id");
+    let ids = rows.integers("patient_id");
     assert_eq!(ids, (1..=1_000).collect::<Vec<i64>>());
     for test in ["hba1c", "glucose", "hdl", "triglycerides"] {
         let expected = latest(&demo, test).await;
@@ -155,11 +155,11 @@ async fn diabetes_risk_prepares_what_it_says() {
         assert!(ids.iter().zip(&found).all(|(id, value)| expected.get(id).copied() == *value), "{test}");
     }
     let sick = demo.rows("SELECT patient_id, code, diagnosed_on FROM diagnoses").await;
-    let days = sick.whole("diagnosed_on");
-    let codes = sick.texts("code");
+    let days = sick.integers("diagnosed_on");
+    let codes = sick.strings("code");
     let within = |row: &usize| codes[*row].as_deref() == Some("E11") && (AS_OF..20_454).contains(&days[*row]);
-    let expected: BTreeSet<i64> = (0..sick.len()).filter(within).map(|row| sick.whole("patient_id")[row]).collect();
-    let found: BTreeSet<i64> = ids.iter().zip(rows.whole("diabetes")).filter(|(_, d)| *d == 1).map(|(id, _)| *id).collect();
+    let expected: BTreeSet<i64> = (0..sick.len()).filter(within).map(|row| sick.integers("patient_id")[row]).collect();
+    let found: BTreeSet<i64> = ids.iter().zip(rows.integers("diabetes")).filter(|(_, d)| *d == 1).map(|(id, _)| *id).collect();
     assert_eq!(found, expected);
     assert!((60..160).contains(&found.len()), "{} of 1000 get diabetes", found.len());
     let within = |name: &str, low: f64, high: f64| {
@@ -174,14 +174,14 @@ async fn diabetes_risk_prepares_what_it_says() {
 }
 
 #[tokio::test]
-async fn vehicle_sensors_prepares_what_it_says() {
-    let folder = made("vehicle-sensors", 30_000);
+async fn vehicle_sensors_sql_matches_reference() {
+    let folder = generate_dataset("vehicle-sensors", 30_000);
     let demo = Demo::new("vehicle-sensors", folder.path(), 1).await;
     let rows = demo.rows("SELECT * FROM belt_readings ORDER BY reading_id").await;
-    assert_eq!(rows.whole("reading_id"), (1..=30_000).collect::<Vec<i64>>(), "each reading has one belt");
+    assert_eq!(rows.integers("reading_id"), (1..=30_000).collect::<Vec<i64>>(), "each reading has one belt");
     let raw = demo.rows("SELECT * FROM readings ORDER BY reading_id").await;
-    let (vehicles, vibration, faults) = (raw.whole("vehicle_id"), raw.numbers("vibration"), raw.texts("fault_code"));
-    let (mean, count) = (rows.numbers("vibration_recent"), rows.whole("faults_last_week"));
+    let (vehicles, vibration, faults) = (raw.integers("vehicle_id"), raw.numbers("vibration"), raw.strings("fault_code"));
+    let (mean, count) = (rows.numbers("vibration_recent"), rows.integers("faults_last_week"));
     let (last_shift, odometer) = (rows.numbers("km_last_shift"), raw.numbers("odometer_km"));
     for row in 0..rows.len() {
         let before = |n: usize| (row.saturating_sub(n)..=row).filter(|r| vehicles[*r] == vehicles[row]);
@@ -193,14 +193,14 @@ async fn vehicle_sensors_prepares_what_it_says() {
         assert!(close(last_shift[row], earlier.map(|r| odometer[row].unwrap() - odometer[r].unwrap())), "row {row}");
     }
     let events = demo.rows("SELECT * FROM maintenance WHERE work = 'drive_belt' ORDER BY event_id").await;
-    let (owners, moments, km) = (events.whole("vehicle_id"), events.moments("at"), events.numbers("odometer_km"));
-    let (at, found) = (raw.moments("at"), rows.numbers("remaining_km"));
+    let (owners, moments, km) = (events.integers("vehicle_id"), events.timestamps("at"), events.numbers("odometer_km"));
+    let (at, found) = (raw.timestamps("at"), rows.numbers("remaining_km"));
     for row in 0..rows.len() {
         let next = (0..events.len()).find(|e| owners[*e] == vehicles[row] && moments[*e] > at[row]);
         assert!(close(found[row], next.map(|e| km[e].unwrap() - odometer[row].unwrap())), "row {row}");
     }
     assert!(rows.numbers("belt_km").iter().flatten().all(|km| (0.0..60_000.0).contains(km)));
-    let labelled = demo.rows(&format!("SELECT count(*) AS n FROM ({})", demo.prepare)).await.whole("n")[0];
+    let labelled = demo.rows(&format!("SELECT count(*) AS n FROM ({})", demo.prepare)).await.integers("n")[0];
     assert!((12_000..30_000).contains(&labelled), "{labelled} readings have a label");
 }
 
@@ -209,7 +209,7 @@ async fn vehicle_sensors_prepares_what_it_says() {
 #[tokio::test]
 async fn partitions_do_not_matter() {
     for (name, rows, key) in [("diabetes-risk", 600, "patient_id"), ("vehicle-sensors", 26_000, "reading_id")] {
-        let folder = made(name, rows);
+        let folder = generate_dataset(name, rows);
         let (one, eight) = (Demo::new(name, folder.path(), 1).await, Demo::new(name, folder.path(), 8).await);
         let sql = format!("SELECT * FROM ({}) ORDER BY {key}", one.prepare);
         let (one, eight) = (one.rows(&sql).await, eight.rows(&sql).await);

@@ -4,28 +4,28 @@
 use std::path::{Path, PathBuf};
 
 use sheaf_job::Job;
-use sheaf_job::file::{Overrides, Source, read, render};
+use sheaf_job::file::{JobOverrides, JobSource, read, render};
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name)
 }
 
 fn job(name: &str) -> Job {
-    job_of(name, "job.yaml")
+    read_job(name, "job.yaml")
 }
 
-fn job_of(name: &str, file: &str) -> Job {
+fn read_job(name: &str, file: &str) -> Job {
     let base = folder(name);
     let text = std::fs::read_to_string(base.join(file)).unwrap();
-    let source = Source { name: format!("{name}/{file}"), text };
-    match read(&source, &Overrides { base, ..Overrides::default() }) {
+    let source = JobSource { name: format!("{name}/{file}"), text };
+    match read(&source, &JobOverrides { base, ..JobOverrides::default() }) {
         Ok(file) => file.job,
         Err(errors) => panic!("{}", render(&source, &errors, false)),
     }
 }
 
 #[test]
-fn every_example_is_a_job() {
+fn every_example_is_a_valid_job() {
     let mut names: Vec<String> =
         std::fs::read_dir(folder("")).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
     names.retain(|name| name != "notebooks");
@@ -55,13 +55,13 @@ fn every_example_is_a_job() {
 
 #[test]
 fn card_fraud_has_a_job_for_trees() {
-    let (trees, linear) = (job_of("card-fraud", "trees.yaml"), job("card-fraud"));
+    let (trees, linear) = (read_job("card-fraud", "trees.yaml"), job("card-fraud"));
     assert_eq!(trees.train.unwrap().algorithm, "gradient_boosting");
     assert_eq!((trees.tables, trees.prepare, trees.split), (linear.tables, linear.prepare, linear.split));
 }
 
 #[test]
-fn stored_data_is_where_the_jobs_look() {
+fn bundled_data_files_exist() {
     for name in ["breast-cancer", "diabetes", "digits"] {
         let path = job(name).tables[0].path.clone();
         assert!(Path::new(&path).is_file(), "{path}");
@@ -69,7 +69,7 @@ fn stored_data_is_where_the_jobs_look() {
 }
 
 #[test]
-fn the_breast_cancer_file_holds_what_its_readme_says() {
+fn breast_cancer_file_matches_its_readme() {
     let text = std::fs::read_to_string(folder("breast-cancer").join("data/breast_cancer.csv")).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len(), 570);

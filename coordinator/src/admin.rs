@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use sheaf_runtime::admin::{Pages, Readiness};
+use sheaf_runtime::admin::{AdminPages, ReadinessState};
 use tokio::sync::oneshot;
 
-use crate::context::Context;
-use crate::event_loop::Input;
+use crate::context::CoordinatorContext;
+use crate::event_loop::LoopInput;
 
 /// The event loop is considered stuck if it does not respond within this time.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Implements [`Pages`] using the Raft log and the event loop.
+/// Implements [`AdminPages`] using the Raft log and the event loop.
 pub struct CoordinatorPages {
     /// The coordinator's shared state.
-    pub context: Context,
+    pub context: CoordinatorContext,
     /// Whether the coordinator accepts work.
-    pub readiness: Readiness,
+    pub readiness: ReadinessState,
 }
 
 impl CoordinatorPages {
     /// Asks the event loop to refresh the gauges. A reply also proves that the loop is responsive.
-    async fn observe(&self) -> Result<(), String> {
+    async fn refresh_gauges(&self) -> Result<(), String> {
         let (reply, answer) = oneshot::channel();
-        self.context.events.send(Input::Observe(reply));
+        self.context.events.send(LoopInput::RefreshGauges(reply));
         match tokio::time::timeout(LOOP_TIMEOUT, answer).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the event loop has stopped".to_owned()),
@@ -33,19 +33,19 @@ impl CoordinatorPages {
 }
 
 #[tonic::async_trait]
-impl Pages for CoordinatorPages {
+impl AdminPages for CoordinatorPages {
     async fn metrics(&self) -> Result<String, String> {
         // Stale metrics are more useful than none when the event loop is stuck.
-        if let Err(why) = self.observe().await {
+        if let Err(why) = self.refresh_gauges().await {
             tracing::warn!(why, "metrics may be out of date");
         }
-        self.context.board.observe();
-        self.context.metrics.log_index(self.context.log.last_index());
+        self.context.query_registry.refresh_gauges();
+        self.context.metrics.set_log_index(self.context.log.last_index());
         self.context.metrics.text()
     }
 
     async fn live(&self) -> Result<(), String> {
-        let observed = self.observe().await;
+        let observed = self.refresh_gauges().await;
         // A coordinator that is shutting down has already stopped its event loop. Report it as live, because a restart
         // would interrupt its final writes.
         if self.readiness.state().is_err() { Ok(()) } else { observed }

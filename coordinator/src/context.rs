@@ -4,55 +4,55 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::{Entry, Reply};
+use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::{JobId, Millis};
-use sheaf_dataflow::stores::Stores;
 use sheaf_proto::v1;
-use sheaf_query::Queries;
-use sheaf_records::documents::Documents;
-use sheaf_records::fault::Fault;
-use sheaf_records::needs::{NEEDS, Needs};
-use sheaf_records::order::{Existing, ModelId, Order};
-use sheaf_records::registry::Registry;
+use sheaf_query::DistributedQueryRunner;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::gc_roots::{JobGcRoots, ROOTS_FILE};
+use sheaf_records::job_request::{ExistingModelJob, JobRequest, ModelId};
+use sheaf_records::registry::ModelRegistry;
+use sheaf_storage::stores::StoreRegistry;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::accepted::Plans;
-use crate::board::Board;
-use crate::consensus::{Consensus, ConsensusError};
+use crate::consensus::{ConsensusError, ConsensusLog};
 use crate::event_loop::LoopHandle;
-use crate::feed::Feeds;
-use crate::machine::Jobs;
+use crate::feed::JobFeeds;
 use crate::merge_pool::MergePool;
-use crate::metrics::Metrics;
+use crate::metrics::CoordinatorMetrics;
+use crate::plan_cache::JobPlanCache;
+use crate::query_registry::QueryRegistry;
+use crate::replicated_state::ReplicatedJobs;
 
 /// The state shared by services and drivers. It is cheap to clone.
 #[derive(Clone)]
-pub struct Context {
+pub struct CoordinatorContext {
     /// The Raft log.
-    pub log: Consensus<Jobs>,
+    pub log: ConsensusLog<ReplicatedJobs>,
     /// The content-addressed documents in the store.
-    pub documents: Documents,
+    pub documents: DocumentStore,
     /// The model registry.
-    pub registry: Registry,
+    pub registry: ModelRegistry,
     /// Object stores that jobs may read.
-    pub stores: Stores,
+    pub stores: StoreRegistry,
     /// The distributed query engine.
-    pub queries: Queries,
+    pub queries: DistributedQueryRunner,
     /// The running and recently finished queries.
-    pub board: Board,
+    pub query_registry: QueryRegistry,
     /// Plans of jobs that have not started.
-    pub plans: Plans,
+    pub plans: JobPlanCache,
     /// The root location of the store, which holds the model registry and the job directories.
-    pub base: String,
+    pub store_root: String,
     /// The handle for sending inputs to the event loop.
     pub events: LoopHandle,
     /// The threads that merge partials.
-    pub merging: MergePool,
+    pub merge_pool: MergePool,
     /// The event feeds of jobs, for clients that watch them.
-    pub feeds: Feeds,
+    pub feeds: JobFeeds,
     /// The Prometheus metrics.
-    pub metrics: Metrics,
+    pub metrics: CoordinatorMetrics,
     /// Time between checkpoints.
     pub checkpoint_every: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
@@ -63,16 +63,16 @@ pub struct Context {
 
 /// An accepted job: the request and everything that was resolved at submission. The Raft log points to this document.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Spec {
+pub struct AcceptedJobSpec {
     /// The job request.
-    pub order: Order,
+    pub order: JobRequest,
     /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// The fingerprint of the data that the request was validated against.
     pub data: String,
     /// The existing model that the job refers to, and the job merged with that model's settings.
     #[serde(default)]
-    pub existing: Option<Existing>,
+    pub existing: Option<ExistingModelJob>,
     /// The model that training continues from (warm start).
     #[serde(default)]
     pub earlier: Option<ModelId>,
@@ -84,23 +84,33 @@ pub struct Spec {
     pub retry_of: Option<String>,
     /// The size estimate made at submission.
     #[serde(default)]
-    pub estimate: Estimate,
+    pub estimate: JobSizeEstimate,
     /// The trigger that submitted the job, and the reason why it fired.
     #[serde(default)]
     pub cause: Option<String>,
 }
 
-impl Spec {
+impl AcceptedJobSpec {
     /// Wraps a request that has not been validated yet.
-    pub fn of(order: Order) -> Self {
+    pub fn unvalidated(request: JobRequest) -> Self {
         let (data, estimate) = Default::default();
-        Self { order, now_ns: 0, data, existing: None, earlier: None, scored: None, retry_of: None, estimate, cause: None }
+        Self {
+            order: request,
+            now_ns: 0,
+            data,
+            existing: None,
+            earlier: None,
+            scored: None,
+            retry_of: None,
+            estimate,
+            cause: None,
+        }
     }
 }
 
 /// The estimated size of a job before it starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Estimate {
+pub struct JobSizeEstimate {
     /// The number of rows before filters.
     pub rows: u64,
     /// The number of row groups to read.
@@ -115,9 +125,9 @@ pub struct Estimate {
     pub memory_bytes: u64,
 }
 
-impl From<&Estimate> for v1::JobEstimate {
-    fn from(estimate: &Estimate) -> Self {
-        let Estimate { rows, units, shards, encoded_bytes, workers, memory_bytes } = *estimate;
+impl From<&JobSizeEstimate> for v1::JobEstimate {
+    fn from(estimate: &JobSizeEstimate) -> Self {
+        let JobSizeEstimate { rows, units, shards, encoded_bytes, workers, memory_bytes } = *estimate;
         let spills = workers > 0 && encoded_bytes > memory_bytes;
         v1::JobEstimate { rows, units, shards, encoded_bytes, workers, memory_bytes, spills }
     }
@@ -126,68 +136,68 @@ impl From<&Estimate> for v1::JobEstimate {
 /// Returns the leader's time in milliseconds, as written to the log. It never goes backward within a process.
 pub fn now() -> Millis {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = CLOCK_REFERENCE.lock().unwrap_or_else(PoisonError::into_inner);
     let instant = Instant::now();
-    Millis(steady(last.get_or_insert((wall, instant)), wall, instant))
+    Millis(monotonic_time_ms(last.get_or_insert((wall, instant)), wall, instant))
 }
 
 /// Returns the later of the system time and the time extrapolated from `last` with the monotonic clock.
 ///
 /// Extrapolating from a fixed reference point avoids accumulating rounding errors.
-fn steady(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
-    let counted = last.0 + instant.duration_since(last.1).as_millis() as u64;
-    if wall > counted {
+fn monotonic_time_ms(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
+    let extrapolated = last.0 + instant.duration_since(last.1).as_millis() as u64;
+    if wall > extrapolated {
         *last = (wall, instant);
     }
-    wall.max(counted)
+    wall.max(extrapolated)
 }
 
 /// The last adopted system time, and the instant at which it was read.
 ///
 /// If the system clock is set back, time continues from here. Otherwise deadlines and heartbeat timeouts would stall.
-static LAST: Mutex<Option<(u64, Instant)>> = Mutex::new(None);
+static CLOCK_REFERENCE: Mutex<Option<(u64, Instant)>> = Mutex::new(None);
 
-impl Context {
+impl CoordinatorContext {
     /// Proposes an entry to the log. A rejected entry is an internal error.
     ///
     /// If the log has stopped, this never returns: the process is about to exit, and the caller must not proceed as if
     /// the entry had been rejected. The entry is written even if the returned future is dropped.
-    pub async fn propose(&self, entry: Entry) -> Result<Reply, Fault> {
+    pub async fn propose(&self, entry: ClusterLogEntry) -> Result<LogEntryReply, ExecutionError> {
         let log = self.log.clone();
         let proposed = tokio::spawn(async move { log.propose(entry).await });
-        match proposed.await.map_err(|e| Fault::internal(format!("the task that proposes a log entry failed: {e}")))? {
-            Ok(Reply::Rejected(reason)) => Err(Fault::internal(format!("the log rejected an entry: {reason}"))),
+        match proposed.await.map_err(|e| ExecutionError::internal(format!("the task that proposes a log entry failed: {e}")))? {
+            Ok(LogEntryReply::Rejected(reason)) => Err(ExecutionError::internal(format!("the log rejected an entry: {reason}"))),
             Ok(reply) => Ok(reply),
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
-            Err(error) => Err(Fault::internal(error)),
+            Err(error) => Err(ExecutionError::internal(error)),
         }
     }
 
     /// Reads the replicated state. Like [`Self::propose`], it never returns if the log has stopped.
-    pub async fn read<T>(&self, read: impl FnOnce(&Jobs) -> T + Send) -> Result<T, Fault> {
+    pub async fn read<T>(&self, read: impl FnOnce(&ReplicatedJobs) -> T + Send) -> Result<T, ExecutionError> {
         match self.log.read(read).await {
             Ok(value) => Ok(value),
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
-            Err(error) => Err(Fault::internal(error)),
+            Err(error) => Err(ExecutionError::internal(error)),
         }
     }
 
     /// Records the documents that garbage collection must retain for a job.
-    pub async fn needs(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), Fault> {
-        self.registry.shelf().write(&format!("jobs/{job}/{NEEDS}"), &Needs { documents, ended }).await
+    pub async fn write_gc_roots(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), ExecutionError> {
+        self.registry.json_store().write(&format!("jobs/{job}/{ROOTS_FILE}"), &JobGcRoots { documents, ended }).await
     }
 
     /// Returns an error if the coordinator is shutting down.
-    pub fn accepting(&self) -> Result<(), Status> {
+    pub fn check_accepting(&self) -> Result<(), Status> {
         match self.closing.is_cancelled() {
-            true => Err(stopping()),
+            true => Err(stopping_status()),
             false => Ok(()),
         }
     }
 }
 
 /// Returns the status that clients receive while the coordinator is shutting down.
-pub fn stopping() -> Status {
+pub fn stopping_status() -> Status {
     Status::unavailable("the coordinator is stopping; its jobs will resume when it restarts")
 }
 
@@ -196,14 +206,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_goes_on_at_its_pace_when_the_clock_is_set_back() {
+    fn time_keeps_advancing_when_the_system_clock_is_set_back() {
         let start = Instant::now();
         let mut last = (5_000_000, start);
-        let mut told = |wall: u64, micros: u64| steady(&mut last, wall, start + Duration::from_micros(micros));
+        let mut read_clock = |wall: u64, micros: u64| monotonic_time_ms(&mut last, wall, start + Duration::from_micros(micros));
         for micros in (0..1_000_000).step_by(1_900) {
-            assert_eq!(told(1_400_000 + micros / 1_000, micros), 5_000_000 + micros / 1_000);
+            assert_eq!(read_clock(1_400_000 + micros / 1_000, micros), 5_000_000 + micros / 1_000);
         }
-        assert_eq!(told(9_000_000, 1_000_000), 9_000_000, "set forward");
-        assert_eq!(told(0, 1_007_000), 9_000_007);
+        assert_eq!(read_clock(9_000_000, 1_000_000), 9_000_000, "set forward");
+        assert_eq!(read_clock(0, 1_007_000), 9_000_007);
     }
 }

@@ -24,31 +24,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub const CRASH_VARIABLE: &str = "SHEAF_CRASH_AT";
 
 /// The selected crash point and the hit count at which to crash.
-static WANTED: LazyLock<Option<(String, String)>> = LazyLock::new(|| {
+static SELECTED_POINT: LazyLock<Option<(String, String)>> = LazyLock::new(|| {
     let wanted = std::env::var(CRASH_VARIABLE).ok()?;
     let (at, pass) = wanted.split_once('#').unwrap_or((&wanted, "1"));
     Some((at.to_owned(), pass.to_owned()))
 });
 
 /// The number of times that the selected point has been reached.
-static PASSES: AtomicU64 = AtomicU64::new(0);
+static HIT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Aborts the process if this is the selected crash point.
 pub fn point(name: &str) {
-    if let Some((at, pass)) = WANTED.as_ref() {
-        pass_at(at == name, name, pass);
+    if let Some((at, pass)) = SELECTED_POINT.as_ref() {
+        count_hit_and_abort(at == name, name, pass);
     }
 }
 
 /// Aborts the process if the selected crash point is `within PHASE` for this phase.
 pub fn within(phase: &str) {
-    if let Some((at, pass)) = WANTED.as_ref() {
-        pass_at(at.strip_prefix("within ") == Some(phase), at, pass);
+    if let Some((at, pass)) = SELECTED_POINT.as_ref() {
+        count_hit_and_abort(at.strip_prefix("within ") == Some(phase), at, pass);
     }
 }
 
-fn pass_at(here: bool, name: &str, pass: &str) {
-    if here && (PASSES.fetch_add(1, Ordering::Relaxed) + 1).to_string() == pass {
+fn count_hit_and_abort(is_selected: bool, name: &str, abort_at_hit: &str) {
+    if is_selected && (HIT_COUNT.fetch_add(1, Ordering::Relaxed) + 1).to_string() == abort_at_hit {
         tracing::error!(point = name, "aborting as requested by {CRASH_VARIABLE}");
         std::process::abort();
     }

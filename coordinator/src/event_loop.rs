@@ -3,13 +3,16 @@
 //! It translates inputs into scheduler events and executes the resulting commands in order. It never blocks or does
 //! heavy computation.
 
-mod exchanging;
-mod explaining;
+mod diagnostics;
 mod inputs;
-mod watching;
+mod reduce_scatter;
+mod statistics;
 
-pub use exchanging::{KeyedPayload, ReduceScatterMode};
-pub use inputs::{Blocks, DriverOrder, Ended, Input, LoopHandle, Opening, PushedValue, ReadyStep, Stop, ValueLabel, channel};
+pub use inputs::{
+    DriverCommand, DriverStopReason, FinishedStage, LoopHandle, LoopInput, PushedPartials, PushedValue, ReadyStep, StageLaunch,
+    ValueLabel, channel,
+};
+pub use reduce_scatter::{KeyedPayload, ReduceScatterMode};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,34 +20,34 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
-use sheaf_cluster::id::{JobId, Stage, Step, Token, WorkerId};
-use sheaf_cluster::{Command, Engine, Event};
-use sheaf_learn::algorithm::Report;
+use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
+use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
+use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1::{self, join_cluster_response::Command as Wire, watch_job_response::Event as Watch};
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
-use crate::account::{Account, StepClock};
 use crate::context::now;
 use crate::crash;
-use crate::feed::Feeds;
-use crate::host::{HostOrder, Product};
-use crate::metrics::Metrics;
+use crate::feed::JobFeeds;
+use crate::metrics::CoordinatorMetrics;
+use crate::stage_aggregator::{AggregatorCommand, StageOutput};
+use crate::stage_timings::{StageTimings, StepClock};
 
 /// Step inputs up to this size are sent inline on the control stream. Workers fetch larger ones.
-const INLINE_MESSAGE: usize = 64 << 10;
+const MAX_INLINE_BYTES: usize = 64 << 10;
 
 /// The maximum size of the broadcast variables in one response. A single larger variable is sent on its own.
-const CHAPTERS_AT_ONCE: usize = 32 << 20;
+const MAX_BROADCAST_RESPONSE_BYTES: usize = 32 << 20;
 
 /// A connected worker.
 struct WorkerEntry {
     instance: u64,
     commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
     summary: v1::WorkerSummary,
-    doings: watching::Doings,
+    activity: statistics::WorkerActivity,
     /// The address at which other workers reach it, or empty.
     peer_address: String,
     /// The length and the highest worker id of the last peer list sent to this worker.
@@ -53,41 +56,41 @@ struct WorkerEntry {
 
 /// A running stage.
 struct StageEntry {
-    opening: Opening,
+    launch: StageLaunch,
     opened: Instant,
     step: Step,
     /// The number of load units, which is the most workers that can have shards.
     units: usize,
-    message: KeyedPayload,
-    chapters: Vec<KeyedPayload>,
+    step_input: KeyedPayload,
+    broadcast_variables: Vec<KeyedPayload>,
     /// Present during a reduce-scatter step.
     exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     clock: Option<StepClock>,
-    covered: u64,
+    completed_shards: u64,
     /// The number of steps that a previous leader completed.
-    first: u64,
+    resumed_steps: u64,
     steps: u64,
-    reports: Vec<Vec<Report>>,
-    account: Account,
-    shown: Instant,
-    fault: Option<Fault>,
+    reports: Vec<Vec<ProgressMetric>>,
+    timings: StageTimings,
+    last_progress_at: Instant,
+    fault: Option<ExecutionError>,
 }
 
 /// The state of the event loop.
 pub struct EventLoop {
-    engine: Engine,
-    feeds: Feeds,
+    engine: SchedulerStateMachine,
+    feeds: JobFeeds,
     workers: BTreeMap<WorkerId, WorkerEntry>,
-    stages: BTreeMap<Stage, StageEntry>,
-    drivers: Option<mpsc::UnboundedSender<DriverOrder>>,
+    stages: BTreeMap<StageId, StageEntry>,
+    drivers: Option<mpsc::UnboundedSender<DriverCommand>>,
     next_worker: u64,
     heartbeat: Duration,
     reduce_scatter: ReduceScatterMode,
-    metrics: Metrics,
+    metrics: CoordinatorMetrics,
     /// The timings of each job's finished stages, with their phase names.
-    finished: BTreeMap<JobId, Vec<(String, Account)>>,
+    finished_timings: BTreeMap<JobId, Vec<(String, StageTimings)>>,
     /// The ended jobs that are still in `finished_timings`, oldest first.
-    remembered: VecDeque<JobId>,
+    ended_jobs: VecDeque<JobId>,
 }
 
 fn wire_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
@@ -96,22 +99,28 @@ fn wire_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
 
 /// Returns as many broadcast variables of `range` as fit in one response, and at least one. Returns `None` if `range`
 /// is out of bounds.
-fn some_chapters(chapters: &[KeyedPayload], range: Range<u32>, accepts_keys: bool) -> Option<v1::FetchChaptersResponse> {
+fn broadcast_response(variables: &[KeyedPayload], range: Range<u32>, accepts_keys: bool) -> Option<v1::FetchChaptersResponse> {
     let (mut response, mut bytes) = (v1::FetchChaptersResponse::default(), 0);
-    for chapter in chapters.get(range.start as usize..range.end as usize)? {
-        bytes += chapter.bytes.len();
-        if bytes > CHAPTERS_AT_ONCE && !response.chapters.is_empty() {
+    for variable in variables.get(range.start as usize..range.end as usize)? {
+        bytes += variable.bytes.len();
+        if bytes > MAX_BROADCAST_RESPONSE_BYTES && !response.chapters.is_empty() {
             break;
         }
-        response.chapters.push(if accepts_keys { chapter.inline_bytes() } else { chapter.bytes.clone() });
-        response.keys.extend(accepts_keys.then(|| chapter.key.clone()));
+        response.chapters.push(if accepts_keys { variable.inline_bytes() } else { variable.bytes.clone() });
+        response.keys.extend(accepts_keys.then(|| variable.key.clone()));
     }
     Some(response)
 }
 
 impl EventLoop {
     /// Creates an event loop for a scheduler state machine.
-    pub fn new(engine: Engine, feeds: Feeds, heartbeat: Duration, reduce_scatter: ReduceScatterMode, metrics: Metrics) -> Self {
+    pub fn new(
+        engine: SchedulerStateMachine,
+        feeds: JobFeeds,
+        heartbeat: Duration,
+        reduce_scatter: ReduceScatterMode,
+        metrics: CoordinatorMetrics,
+    ) -> Self {
         Self {
             engine,
             feeds,
@@ -122,118 +131,122 @@ impl EventLoop {
             heartbeat,
             reduce_scatter,
             metrics,
-            finished: BTreeMap::new(),
-            remembered: VecDeque::new(),
+            finished_timings: BTreeMap::new(),
+            ended_jobs: VecDeque::new(),
         }
     }
 
     /// Runs until every handle has been dropped.
-    pub async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Input>) {
+    pub async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<LoopInput>) {
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 input = inbox.recv() => match input {
-                    Some(input) => self.take(input),
+                    Some(input) => self.handle_input(input),
                     None => return,
                 },
-                _ = ticks.tick() => self.handle(Event::Tick),
+                _ = ticks.tick() => self.dispatch(SchedulerEvent::Tick),
             }
         }
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: LoopInput) {
         match input {
-            Input::Event(event) => self.event(event),
-            Input::Joined { hello, address, commands, reply } => self.joined(hello, address, commands, reply),
-            Input::Blocks(blocks) => self.blocks(blocks),
-            Input::ShardFailed { worker, stage, token, shard, fault } => self.shard_failed(worker, stage, token, shard, fault),
-            Input::OpenStage(opening) => self.open_stage(*opening),
-            Input::StepReady(ready) => self.step_ready(*ready),
-            Input::StageDone { stage, product, report } => self.stage_done(&stage, product, report),
-            Input::StageFailed { stage, fault } => {
-                self.finished(&stage);
+            LoopInput::Event(event) => self.handle_external_event(event),
+            LoopInput::Joined { hello, address, commands, reply } => self.handle_worker_joined(hello, address, commands, reply),
+            LoopInput::Blocks(blocks) => self.handle_partials(blocks),
+            LoopInput::ShardFailed { worker, stage, token, shard, fault } => {
+                self.handle_shard_failure(worker, stage, token, shard, fault)
+            }
+            LoopInput::OpenStage(opening) => self.open_stage(*opening),
+            LoopInput::StepReady(ready) => self.start_step(*ready),
+            LoopInput::StageDone { stage, product, report } => self.finish_stage(&stage, product, report),
+            LoopInput::StageFailed { stage, fault } => {
+                self.record_stage_timings(&stage);
                 self.end_stage(&stage, |_| Err(fault));
             }
-            Input::FetchMessage { stage, step, reply } => {
+            LoopInput::FetchStepInput { stage, step, reply } => {
                 let entry = self.stages.get(&stage).filter(|entry| entry.step == step);
                 // The requester may have disconnected, which its stream reports.
-                let _ = reply.send(entry.map(|entry| entry.message.bytes.clone()));
+                let _ = reply.send(entry.map(|entry| entry.step_input.bytes.clone()));
             }
-            Input::FetchChapters { stage, range, accepts_keys, reply } => {
+            LoopInput::FetchBroadcastVariables { stage, range, accepts_keys, reply } => {
                 // The requester may have disconnected, which its stream reports.
-                let _ = reply.send(self.stages.get(&stage).and_then(|entry| some_chapters(&entry.chapters, range, accepts_keys)));
+                let _ = reply.send(
+                    self.stages.get(&stage).and_then(|entry| broadcast_response(&entry.broadcast_variables, range, accepts_keys)),
+                );
             }
-            Input::FetchPayload(key, reply) => {
+            LoopInput::FetchPayload(key, reply) => {
                 let _ = reply.send(self.find_payload(&key));
             }
-            Input::Drivers(drivers) => self.drivers = Some(drivers),
-            Input::Workers(reply) => {
-                let _ = reply.send(self.summaries());
+            LoopInput::Drivers(drivers) => self.drivers = Some(drivers),
+            LoopInput::ListWorkers(reply) => {
+                let _ = reply.send(self.worker_summaries());
             }
-            Input::Beat(worker, beat) => self.beat(worker, &beat),
-            Input::Observe(reply) => {
-                self.metrics.observe(&self.engine);
+            LoopInput::Heartbeat(worker, beat) => self.record_heartbeat(worker, &beat),
+            LoopInput::RefreshGauges(reply) => {
+                self.metrics.refresh_gauges(&self.engine);
                 let _ = reply.send(());
             }
-            Input::Accounts(job, reply) => {
-                let _ = reply.send(self.accounts(&job));
+            LoopInput::GetTimings(job, reply) => {
+                let _ = reply.send(self.job_timings(&job));
             }
-            Input::WhyWaiting(job, reply) => {
+            LoopInput::WhyWaiting(job, reply) => {
                 let _ = reply.send(self.engine.waiting(&job).map(|w| w.to_string()));
             }
         }
     }
 
-    fn event(&mut self, event: Event) {
-        if let Event::WorkerLost { worker, reason } = &event
+    fn handle_external_event(&mut self, event: SchedulerEvent) {
+        if let SchedulerEvent::WorkerLost { worker, reason } = &event
             && self.workers.remove(worker).is_some()
         {
             warn!(worker = worker.0, reason, "worker lost");
-            self.gone(*worker, "stream");
+            self.record_worker_left(*worker, "stream");
         }
-        if let Event::StageClosed { stage } = &event {
-            self.finished(stage);
+        if let SchedulerEvent::StageClosed { stage } = &event {
+            self.record_stage_timings(stage);
             self.stages.remove(stage);
         }
-        if let Event::JobEnded { job } = &event {
-            self.remember(job);
+        if let SchedulerEvent::JobEnded { job } = &event {
+            self.retain_job_timings(job);
         }
-        self.handle(event);
+        self.dispatch(event);
     }
 
-    fn handle(&mut self, event: Event) {
+    fn dispatch(&mut self, event: SchedulerEvent) {
         let mut payload = None;
-        self.handle_with(event, &mut payload);
+        self.dispatch_with_payload(event, &mut payload);
     }
 
     /// Passes an event to the scheduler and executes its commands. `payload` is the pushed value that an accept command
     /// consumes.
-    fn handle_with(&mut self, event: Event, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
-        self.metrics.event(&event);
+    fn dispatch_with_payload(&mut self, event: SchedulerEvent, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
+        self.metrics.record_event(&event);
         let began = Instant::now();
         let commands = self.engine.handle(event, now());
-        self.metrics.decided(began.elapsed(), &commands);
+        self.metrics.record_decision(began.elapsed(), &commands);
         for command in commands {
             self.execute(command, payload);
         }
     }
 
-    fn joined(
+    fn handle_worker_joined(
         &mut self,
         hello: v1::Hello,
         address: String,
         commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
         reply: oneshot::Sender<WorkerId>,
     ) {
-        let earlier = self
+        let previous_id = self
             .workers
             .iter()
             .find(|(_, entry)| entry.instance != 0 && entry.instance == hello.instance)
             .map(|(worker, _)| *worker);
-        if let Some(worker) = earlier {
+        if let Some(worker) = previous_id {
             // The worker has reconnected. Its old stream may take a while to time out, so drop it now.
-            self.event(Event::WorkerLost { worker, reason: "it reconnected".to_owned() });
+            self.handle_external_event(SchedulerEvent::WorkerLost { worker, reason: "it reconnected".to_owned() });
         }
         let worker = WorkerId(self.next_worker);
         self.next_worker += 1;
@@ -250,254 +263,270 @@ impl EventLoop {
             ..Default::default()
         };
         info!(worker = worker.0, pid, threads, kernels = summary.level, "worker joined");
-        let (doings, peer_address) = (Default::default(), hello.peer_address);
-        self.workers.insert(worker, WorkerEntry { instance, commands, summary, doings, peer_address, known_peers: None });
+        let (activity, peer_address) = (Default::default(), hello.peer_address);
+        self.workers.insert(worker, WorkerEntry { instance, commands, summary, activity, peer_address, known_peers: None });
         let _ = reply.send(worker);
         let heartbeat_ms = self.heartbeat.as_millis() as u64;
-        self.tell(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.engine.term().0, heartbeat_ms }));
-        self.handle(Event::WorkerJoined { worker, threads });
+        self.send_to_worker(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.engine.term().0, heartbeat_ms }));
+        self.dispatch(SchedulerEvent::WorkerJoined { worker, threads });
     }
 
-    fn blocks(&mut self, blocks: Blocks) {
-        let Blocks { worker, stage, step, token, blocks, spent } = blocks;
-        self.spent(worker, &stage, step, &spent);
+    fn handle_partials(&mut self, blocks: PushedPartials) {
+        let PushedPartials { worker, stage, step, token, blocks, spent } = blocks;
+        self.record_worker_times(worker, &stage, step, &spent);
         for PushedValue { label, value, digest } in blocks {
-            self.metrics.received(value.as_ref().map_or(0, Bytes::len) as u64);
+            self.metrics.block_received(value.as_ref().map_or(0, Bytes::len) as u64);
             let stage = stage.clone();
             let event = match label {
-                ValueLabel::Block(block) => Event::BlockArrived { worker, stage, step, token, block, digest },
-                ValueLabel::Sum(range) => Event::SumArrived { worker, stage, step, token, range, digest },
-                ValueLabel::Partition(partition) => {
-                    Event::Exchange(ExchangeMessage { stage, step, body: ExchangeEvent::Reduced { worker, token, partition } })
-                }
+                ValueLabel::Block(block) => SchedulerEvent::BlockArrived { worker, stage, step, token, block, digest },
+                ValueLabel::Sum(range) => SchedulerEvent::SumArrived { worker, stage, step, token, range, digest },
+                ValueLabel::Partition(partition) => SchedulerEvent::Exchange(ExchangeMessage {
+                    stage,
+                    step,
+                    body: ExchangeEvent::Reduced { worker, token, partition },
+                }),
             };
-            self.handle_with(event, &mut Some((worker, value)));
+            self.dispatch_with_payload(event, &mut Some((worker, value)));
         }
-        self.show(&stage, false);
+        self.publish_progress(&stage, false);
     }
 
-    fn shard_failed(&mut self, worker: WorkerId, stage: Stage, token: Token, shard: u32, fault: Fault) {
+    fn handle_shard_failure(&mut self, worker: WorkerId, stage: StageId, token: FencingToken, shard: u32, fault: ExecutionError) {
         let (retry, own, message) = (fault.retry, fault.own, fault.message.clone());
         self.metrics.shard_failed(retry);
         if let Some(entry) = self.stages.get_mut(&stage) {
             entry.fault = Some(fault);
         }
-        let event = Event::ShardFailed { worker, stage: stage.clone(), token, shard, retry, own, message };
-        self.handle(event);
+        let event =
+            SchedulerEvent::ShardFailed { worker, stage: stage.clone(), token, shard, retry, is_worker_local: own, message };
+        self.dispatch(event);
         // The stored error gives the kind of a job failure caused by this event, and must not apply to later ones.
         if let Some(entry) = self.stages.get_mut(&stage) {
             entry.fault = None;
         }
     }
 
-    fn open_stage(&mut self, opening: Opening) {
-        let (stage, plan) = (opening.stage.clone(), opening.plan.clone());
-        let taken = opening.position.as_ref().map(|position| position.borrow().clone()).unwrap_or_default();
+    fn open_stage(&mut self, launch: StageLaunch) {
+        let (stage, plan) = (launch.stage.clone(), launch.plan.clone());
+        let resumed = launch.position.as_ref().map(|position| position.borrow().clone()).unwrap_or_default();
         let entry = StageEntry {
-            opening,
+            launch,
             opened: Instant::now(),
             step: Step(0),
             // The scheduler reports an invalid plan itself.
             units: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
-            message: KeyedPayload::default(),
-            chapters: Vec::new(),
+            step_input: KeyedPayload::default(),
+            broadcast_variables: Vec::new(),
             exchange: None,
             clock: None,
-            covered: 0,
-            first: taken.step,
-            steps: taken.step,
-            reports: taken.reports,
-            account: Account::default(),
-            shown: Instant::now(),
+            completed_shards: 0,
+            resumed_steps: resumed.step,
+            steps: resumed.step,
+            reports: resumed.reports,
+            timings: StageTimings::default(),
+            last_progress_at: Instant::now(),
             fault: None,
         };
         self.stages.insert(stage.clone(), entry);
-        self.handle(Event::StageOpened { stage: stage.clone(), plan });
+        self.dispatch(SchedulerEvent::StageOpened { stage: stage.clone(), plan });
         if let Some(entry) = self.stages.get(&stage) {
-            entry.opening.host.send(HostOrder::Begin(self.create_offer(&stage)));
+            entry.launch.aggregator.send(AggregatorCommand::Begin(self.create_offer(&stage)));
         }
     }
 
-    fn step_ready(&mut self, ready: ReadyStep) {
+    fn start_step(&mut self, ready: ReadyStep) {
         let ReadyStep { stage, step, completed, message, chapters, exchange, state, report } = ready;
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
         let event = match &exchange {
-            None => Event::StepReady { stage: stage.clone(), step },
+            None => SchedulerEvent::StepReady { stage: stage.clone(), step },
             Some(plan) => {
                 let partitions =
                     plan.tasks.iter().zip(0..).filter(|(task, _)| task.is_some()).map(|(_, partition)| partition).collect();
-                Event::Exchange(ExchangeMessage { stage: stage.clone(), step, body: ExchangeEvent::StepReady { partitions } })
+                SchedulerEvent::Exchange(ExchangeMessage {
+                    stage: stage.clone(),
+                    step,
+                    body: ExchangeEvent::StepReady { partitions },
+                })
             }
         };
-        (entry.step, entry.message, entry.exchange) = (step, message, exchange);
-        entry.chapters.extend(chapters);
+        (entry.step, entry.step_input, entry.exchange) = (step, message, exchange);
+        entry.broadcast_variables.extend(chapters);
         entry.clock = Some(StepClock::begin(Instant::now()));
-        entry.covered = 0;
+        entry.completed_shards = 0;
         if let Some(report) = report {
-            if let Some(position) = &entry.opening.position {
+            if let Some(position) = &entry.launch.position {
                 position.send_if_modified(|position| position.advance(completed, state, &report));
             }
-            self.note_report(&stage, report);
+            self.record_step_report(&stage, report);
         }
-        self.handle(event);
+        self.dispatch(event);
         if let Some(clock) = self.clock(&stage) {
-            clock.sent(Instant::now());
+            clock.record_broadcast_end(Instant::now());
         }
     }
 
-    fn stage_done(&mut self, stage: &Stage, product: Product, report: Vec<Report>) {
+    fn finish_stage(&mut self, stage: &StageId, product: StageOutput, report: Vec<ProgressMetric>) {
         self.end_step(stage);
-        self.note_report(stage, report);
-        self.show(stage, true);
-        let account = self.finished(stage);
+        self.record_step_report(stage, report);
+        self.publish_progress(stage, true);
+        let timings = self.record_stage_timings(stage);
         self.end_stage(stage, |entry| {
-            Ok(Ended { product, steps: entry.steps, reports: std::mem::take(&mut entry.reports), account })
+            Ok(FinishedStage { product, steps: entry.steps, reports: std::mem::take(&mut entry.reports), timings })
         });
     }
 
-    fn end_stage(&mut self, stage: &Stage, result: impl FnOnce(&mut StageEntry) -> Result<Ended, Fault>) {
+    fn end_stage(&mut self, stage: &StageId, result: impl FnOnce(&mut StageEntry) -> Result<FinishedStage, ExecutionError>) {
         let Some(mut entry) = self.stages.remove(stage) else { return };
         let result = result(&mut entry);
         // A stopped driver no longer waits for the reply.
-        let _ = entry.opening.reply.send(result);
-        self.handle(Event::StageClosed { stage: stage.clone() });
+        let _ = entry.launch.reply.send(result);
+        self.dispatch(SchedulerEvent::StageClosed { stage: stage.clone() });
     }
 
-    fn note_report(&mut self, stage: &Stage, report: Vec<Report>) {
+    fn record_step_report(&mut self, stage: &StageId, report: Vec<ProgressMetric>) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         // The first training step only collects statistics and reports no loss, but it still counts as a step.
-        let trains = entry.opening.position.is_some() && entry.steps > entry.first;
-        if report.is_empty() && !trains {
+        let is_training_step = entry.launch.position.is_some() && entry.steps > entry.resumed_steps;
+        if report.is_empty() && !is_training_step {
             return;
         }
         let values = report.iter().map(|r| (r.name.clone(), r.value)).collect();
-        let finished = v1::StepFinished { phase: entry.opening.phase.clone(), step: entry.steps, report: values };
+        let finished = v1::StepFinished { phase: entry.launch.phase.clone(), step: entry.steps, report: values };
         if !report.is_empty() {
             entry.reports.push(report);
         }
-        if !entry.opening.beside {
-            self.feeds.of(&stage.job).send(Watch::StepFinished(finished));
+        if !entry.launch.is_concurrent {
+            self.feeds.for_job(&stage.job).send(Watch::StepFinished(finished));
         }
     }
 
-    fn execute(&mut self, command: Command, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
+    fn execute(&mut self, command: SchedulerCommand, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
         match command {
-            Command::StartJob { job } => {
+            SchedulerCommand::StartJob { job } => {
                 self.metrics.job_started(&job, now());
-                self.order(DriverOrder::Start(job));
+                self.command(DriverCommand::Start(job));
             }
-            Command::FailJob { job, kind, message, shard } => {
-                let message = self.with_place(message, shard);
-                let fault = self.fault_of(&job, kind, message);
-                self.order(DriverOrder::Stop(job, Stop::Fail(fault)));
+            SchedulerCommand::FailJob { job, kind, message, shard } => {
+                let message = self.with_data_location(message, shard);
+                let fault = self.build_job_error(&job, kind, message);
+                self.command(DriverCommand::Stop(job, DriverStopReason::Fail(fault)));
             }
-            Command::CancelJob { job } => self.order(DriverOrder::Stop(job, Stop::Cancel)),
-            Command::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::CancelJob { job } => self.command(DriverCommand::Stop(job, DriverStopReason::Cancel)),
+            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
                 self.send_peers(worker);
                 let Some(entry) = self.stages.get(&stage) else { return };
-                let (work, prepare) = (entry.opening.work.clone(), wire_ranges(prepare));
+                let (work, prepare) = (entry.launch.spec_hash.clone(), wire_ranges(prepare));
                 let (stage, token) = (Some((&stage).into()), Some(token.into()));
-                self.tell(worker, Wire::OpenStage(v1::OpenStage { stage, token, work, prepare }));
+                self.send_to_worker(worker, Wire::OpenStage(v1::OpenStage { stage, token, work, prepare }));
             }
-            Command::Note(note) => self.note(note),
-            Command::Compute { worker, stage, step, token, ranges } => self.compute(worker, &stage, step, token, ranges),
-            Command::CloseStage { worker, stage } => {
-                self.tell(worker, Wire::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
+            SchedulerCommand::Note(note) => self.record_scheduling_event(note),
+            SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
+                self.send_shard_assignment(worker, &stage, step, token, ranges)
             }
-            Command::Accept { stage, block, .. } => {
-                let shards = self.stages.get(&stage).map_or(0, |entry| entry.opening.plan.shards);
-                self.accept(&stage, block.range(shards), payload.take());
+            SchedulerCommand::CloseStage { worker, stage } => {
+                self.send_to_worker(worker, Wire::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
             }
-            Command::AcceptSum { stage, range, .. } => self.accept(&stage, range, payload.take()),
-            Command::RefuseSum { worker, stage, step, range, reason } => {
+            SchedulerCommand::Accept { stage, block, .. } => {
+                let shards = self.stages.get(&stage).map_or(0, |entry| entry.launch.plan.shards);
+                self.accept_partial(&stage, block.range(shards), payload.take());
+            }
+            SchedulerCommand::AcceptSum { stage, range, .. } => self.accept_partial(&stage, range, payload.take()),
+            SchedulerCommand::RejectSum { worker, stage, step, range, reason } => {
                 *payload = None;
-                self.metrics.refused(&reason);
+                self.metrics.block_rejected(&reason);
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?range, reason, "sum rejected");
             }
-            Command::Exchange(message) => self.execute_exchange(message, payload.take()),
-            Command::Refuse { worker, stage, step, block, reason } => {
+            SchedulerCommand::Exchange(message) => self.execute_exchange(message, payload.take()),
+            SchedulerCommand::Reject { worker, stage, step, block, reason } => {
                 *payload = None;
-                self.metrics.refused(&reason);
+                self.metrics.block_rejected(&reason);
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block rejected");
             }
-            Command::CompleteStep { stage, .. } => {
+            SchedulerCommand::CompleteStep { stage, .. } => {
                 let offer = self.create_offer(&stage);
                 if let Some(entry) = self.stages.get_mut(&stage) {
                     entry.steps += 1;
-                    entry.clock.iter_mut().for_each(|clock| clock.complete(Instant::now()));
-                    entry.opening.host.send(HostOrder::Complete(offer));
+                    entry.clock.iter_mut().for_each(|clock| clock.record_completion(Instant::now()));
+                    entry.launch.aggregator.send(AggregatorCommand::Complete(offer));
                 }
             }
-            Command::Disconnect { worker, reason } => {
-                self.gone(worker, "silent");
-                self.dismiss(worker, reason, true);
+            SchedulerCommand::Disconnect { worker, reason } => {
+                self.record_worker_left(worker, "silent");
+                self.disconnect_worker(worker, reason, true);
             }
-            Command::DrainDone { worker } => {
-                self.gone(worker, "drained");
-                self.dismiss(worker, "drained".to_owned(), false);
+            SchedulerCommand::DrainDone { worker } => {
+                self.record_worker_left(worker, "drained");
+                self.disconnect_worker(worker, "drained".to_owned(), false);
             }
         }
     }
 
-    fn compute(&mut self, worker: WorkerId, stage: &Stage, step: Step, token: Token, ranges: Vec<Range<u32>>) {
+    fn send_shard_assignment(
+        &mut self,
+        worker: WorkerId,
+        stage: &StageId,
+        step: Step,
+        token: FencingToken,
+        ranges: Vec<Range<u32>>,
+    ) {
         self.send_peers(worker);
         let Some(entry) = self.stages.get_mut(stage) else { return };
-        entry.clock.iter_mut().for_each(|clock| clock.ordered(worker.0, Instant::now()));
+        entry.clock.iter_mut().for_each(|clock| clock.record_assignment(worker.0, Instant::now()));
         // A step input with a content key is counted piece by piece as workers fetch it.
-        self.metrics.message_sent(entry.message.inline_bytes().len());
-        let fetch = entry.message.bytes.len() > INLINE_MESSAGE;
+        self.metrics.step_input_sent(entry.step_input.inline_bytes().len());
+        let fetch = entry.step_input.bytes.len() > MAX_INLINE_BYTES;
         let compute = v1::Compute {
             stage: Some(stage.into()),
             step: step.0,
             token: Some(token.into()),
             ranges: wire_ranges(ranges),
-            message: if fetch { Bytes::new() } else { entry.message.bytes.clone() },
+            message: if fetch { Bytes::new() } else { entry.step_input.bytes.clone() },
             fetch,
-            chapters: entry.chapters.len() as u32,
-            message_key: entry.message.key.clone(),
+            chapters: entry.broadcast_variables.len() as u32,
+            message_key: entry.step_input.key.clone(),
             routing: entry.exchange.as_ref().map(|plan| plan.routing.clone()),
         };
         // A worker of an earlier release that joins during a reduce-scatter step holds nothing, so the owners fail and the step is
         // repeated without them.
-        self.tell(worker, Wire::Compute(compute));
+        self.send_to_worker(worker, Wire::Compute(compute));
         if let Some(entry) = self.workers.get_mut(&worker) {
             entry.summary.steps += 1;
         }
     }
 
-    fn accept(&mut self, stage: &Stage, range: Range<u32>, payload: Option<(WorkerId, Option<Bytes>)>) {
+    fn accept_partial(&mut self, stage: &StageId, range: Range<u32>, payload: Option<(WorkerId, Option<Bytes>)>) {
         let (Some(entry), Some((worker, value))) = (self.stages.get_mut(stage), payload) else { return };
-        crash::within(&entry.opening.phase);
+        crash::within(&entry.launch.phase);
         let shards = range.len() as u64;
-        entry.covered += shards;
-        entry.account.accepted(worker.0, shards, value.as_ref().map_or(0, Bytes::len) as u64);
-        self.metrics.accepted(shards);
+        entry.completed_shards += shards;
+        entry.timings.record_block(worker.0, shards, value.as_ref().map_or(0, Bytes::len) as u64);
+        self.metrics.block_accepted(shards);
         // In a reduce-scatter step the value is only a digest.
         if entry.exchange.is_none() {
-            entry.opening.host.send(HostOrder::Merge(range, value));
+            entry.launch.aggregator.send(AggregatorCommand::Merge(range, value));
         }
         if let Some(worker) = self.workers.get_mut(&worker) {
             worker.summary.blocks += 1;
         }
     }
 
-    fn dismiss(&mut self, worker: WorkerId, reason: String, broken: bool) {
-        if broken {
+    fn disconnect_worker(&mut self, worker: WorkerId, reason: String, is_failure: bool) {
+        if is_failure {
             warn!(worker = worker.0, reason, "worker disconnected");
         }
-        self.tell(worker, Wire::Leave(v1::Leave { reason, rejoin: broken }));
+        self.send_to_worker(worker, Wire::Leave(v1::Leave { reason, rejoin: is_failure }));
         self.workers.remove(&worker);
     }
 
-    fn order(&self, order: DriverOrder) {
+    fn command(&self, order: DriverCommand) {
         if let Some(drivers) = &self.drivers {
             // The receiver is gone only if the coordinator is shutting down.
             let _ = drivers.send(order);
         }
     }
 
-    fn tell(&self, worker: WorkerId, command: Wire) {
+    fn send_to_worker(&self, worker: WorkerId, command: Wire) {
         if let Some(entry) = self.workers.get(&worker) {
             // The worker service reports a broken stream as a lost worker.
             let _ = entry.commands.send(Ok(v1::JoinClusterResponse { command: Some(command) }));
@@ -505,22 +534,22 @@ impl EventLoop {
     }
 
     /// Sends the progress of a stage's phase to watchers, at most every 100 ms unless `force` is set.
-    fn show(&mut self, stage: &Stage, last: bool) {
+    fn publish_progress(&mut self, stage: &StageId, force: bool) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
-        if !last && entry.shown.elapsed() < Duration::from_millis(100) {
+        if !force && entry.last_progress_at.elapsed() < Duration::from_millis(100) {
             return;
         }
-        entry.shown = Instant::now();
-        let phase = entry.opening.phase.clone();
-        let beside = |other: &Stage, entry: &StageEntry| other.job == stage.job && entry.opening.phase == phase;
+        entry.last_progress_at = Instant::now();
+        let phase = entry.launch.phase.clone();
+        let is_same_phase = |other: &StageId, entry: &StageEntry| other.job == stage.job && entry.launch.phase == phase;
         let mut progress = v1::PhaseProgress { phase: phase.clone(), ..Default::default() };
         // Concurrent stages are shown to users as a single phase.
-        for (_, entry) in self.stages.iter().filter(|(other, entry)| beside(other, entry)) {
-            progress.done += entry.covered;
-            progress.total += u64::from(entry.opening.plan.shards);
-            progress.rows += entry.account.rows;
-            progress.workers = progress.workers.max(entry.account.contributors() as u32);
+        for (_, entry) in self.stages.iter().filter(|(other, entry)| is_same_phase(other, entry)) {
+            progress.done += entry.completed_shards;
+            progress.total += u64::from(entry.launch.plan.shards);
+            progress.rows += entry.timings.rows;
+            progress.workers = progress.workers.max(entry.timings.count_contributors() as u32);
         }
-        self.feeds.of(&stage.job).send(Watch::PhaseProgress(progress));
+        self.feeds.for_job(&stage.job).send(Watch::PhaseProgress(progress));
     }
 }

@@ -14,55 +14,55 @@ use tokio::sync::watch;
 use crate::context::now;
 
 /// The number of step events retained for late watchers. Of later steps, only the newest is retained.
-const KEEP_STEPS: usize = 20_000;
+const MAX_RETAINED_STEPS: usize = 20_000;
 
 /// The number of log lines retained per job. Old lines of the lowest levels are dropped first.
-const KEEP_LINES: usize = 4_000;
+const MAX_RETAINED_LINES: usize = 4_000;
 
 /// The number of feeds retained for ended jobs. Older ones are rebuilt from the Raft log and the store.
-const KEEP_ENDED: usize = 200;
+const MAX_ENDED_FEEDS: usize = 200;
 
 /// The log level of steps that do not complete a tree or an epoch. These lines are sent only on request.
 pub const TRACE: &str = "trace";
 
 /// The report keys of training rounds that span several steps, each with the name of a single round.
-const ROUNDS: [(&str, &str); 2] = [("trees", "tree"), ("epochs", "epoch")];
+const ROUND_COUNTERS: [(&str, &str); 2] = [("trees", "tree"), ("epochs", "epoch")];
 
 /// The events and log lines of one job.
 #[derive(Debug)]
-pub struct Feed {
-    state: Mutex<State>,
+pub struct JobFeed {
+    state: Mutex<FeedState>,
     changes: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct FeedState {
     /// The sequence number of the newest event or line. Events and lines share one sequence, starting at 1.
     newest: u64,
     events: Vec<(u64, Event)>,
     /// Events of which only the newest is retained: progress, and steps beyond `MAX_RETAINED_STEPS`.
-    passing: BTreeMap<&'static str, (u64, Event)>,
+    latest_only: BTreeMap<&'static str, (u64, Event)>,
     steps: usize,
-    lines: VecDeque<Line>,
+    lines: VecDeque<FeedLine>,
     ended: bool,
     phase: Option<(String, Instant)>,
     step: Option<v1::StepFinished>,
 }
 
 #[derive(Debug)]
-struct Line {
+struct FeedLine {
     number: u64,
     /// Whether watchers skip this line, because it was restored or derived from an event that they receive anyway.
     derived: bool,
     line: v1::LogLine,
 }
 
-impl Feed {
+impl JobFeed {
     fn new() -> Self {
         Self { state: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, FeedState> {
         // A panic cannot leave the state inconsistent, so poisoning is ignored.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -71,7 +71,7 @@ impl Feed {
     pub fn send(&self, event: Event) {
         let mut state = self.lock();
         if !state.ended {
-            state.take(event);
+            state.append_event(event);
             let newest = state.newest;
             drop(state);
             self.changes.send_replace(newest);
@@ -82,7 +82,7 @@ impl Feed {
     pub fn restore(&self, lines: Vec<v1::LogLine>) {
         let mut state = self.lock();
         if state.lines.is_empty() {
-            lines.into_iter().for_each(|line| state.line(line, true));
+            lines.into_iter().for_each(|line| state.append_line(line, true));
         }
     }
 
@@ -94,24 +94,24 @@ impl Feed {
             return;
         }
         let event = Event::Ended(ended);
-        if let Some(line) = stored.or_else(|| Some(v1::LogLine { time_ms, ..derived(&event, None)? })) {
-            state.line(line, true);
+        if let Some(line) = stored.or_else(|| Some(v1::LogLine { time_ms, ..derive_log_line(&event, None)? })) {
+            state.append_line(line, true);
         }
         state.ended = true;
-        state.keep(event);
+        state.retain_event(event);
         let newest = state.newest;
         drop(state);
         self.changes.send_replace(newest);
     }
 
     /// Returns the events and log lines after `cursor` (0 for all) in order, and the new cursor.
-    pub fn since(&self, cursor: u64) -> (Vec<v1::WatchJobResponse>, u64) {
+    pub fn events_since(&self, cursor: u64) -> (Vec<v1::WatchJobResponse>, u64) {
         let state = self.lock();
         let start = state.events.partition_point(|(number, _)| *number <= cursor);
         let mut found: Vec<(u64, Event)> = state.events[start..].to_vec();
-        found.extend(state.passing.values().filter(|(number, _)| *number > cursor).cloned());
-        let own = state.lines.iter().filter(|l| l.number > cursor && !l.derived);
-        found.extend(own.map(|l| (l.number, Event::Log(l.line.clone()))));
+        found.extend(state.latest_only.values().filter(|(number, _)| *number > cursor).cloned());
+        let log_lines = state.lines.iter().filter(|l| l.number > cursor && !l.derived);
+        found.extend(log_lines.map(|l| (l.number, Event::Log(l.line.clone()))));
         // The end event always comes last.
         found.sort_by_key(|(number, event)| (matches!(event, Event::Ended(_)), *number));
         let events = found.into_iter().map(|(_, event)| v1::WatchJobResponse { event: Some(event) }).collect();
@@ -139,21 +139,21 @@ impl Feed {
     pub fn progress(&self) -> Option<v1::JobProgress> {
         let state = self.lock();
         let (phase, began) = state.phase.as_ref()?;
-        let shown = match state.passing.get(PROGRESS) {
-            Some((_, Event::PhaseProgress(shown))) => shown.clone(),
+        let latest = match state.latest_only.get(PROGRESS) {
+            Some((_, Event::PhaseProgress(latest))) => latest.clone(),
             _ => v1::PhaseProgress::default(),
         };
         let step = state.step.as_ref().filter(|step| step.phase == *phase);
         let rounds = step.map_or(1, |step| step.step.max(1));
         let seconds = began.elapsed().as_secs_f64().max(0.001);
         Some(v1::JobProgress {
-            done: shown.done,
-            total: shown.total,
-            rows: shown.rows,
-            rows_per_second: shown.rows as f64 * rounds as f64 / seconds,
+            done: latest.done,
+            total: latest.total,
+            rows: latest.rows,
+            rows_per_second: latest.rows as f64 * rounds as f64 / seconds,
             step: step.map(|step| step.step),
             loss: step.and_then(|step| step.report.get("loss").copied()),
-            workers: shown.workers,
+            workers: latest.workers,
         })
     }
 
@@ -165,81 +165,81 @@ impl Feed {
 const PROGRESS: &str = "progress";
 const STEP: &str = "step";
 
-impl State {
-    fn take(&mut self, event: Event) {
-        if let Some(line) = derived(&event, self.step.as_ref()) {
-            self.line(line, true);
+impl FeedState {
+    fn append_event(&mut self, event: Event) {
+        if let Some(line) = derive_log_line(&event, self.step.as_ref()) {
+            self.append_line(line, true);
         }
         match event {
-            Event::Log(line) => self.line(line, false),
-            Event::PhaseProgress(_) => self.pass(PROGRESS, event),
+            Event::Log(line) => self.append_line(line, false),
+            Event::PhaseProgress(_) => self.replace_latest(PROGRESS, event),
             Event::StepFinished(finished) => {
                 self.step = Some(finished.clone());
                 self.steps += 1;
-                match self.steps > KEEP_STEPS {
-                    true => self.pass(STEP, Event::StepFinished(finished)),
-                    false => self.keep(Event::StepFinished(finished)),
+                match self.steps > MAX_RETAINED_STEPS {
+                    true => self.replace_latest(STEP, Event::StepFinished(finished)),
+                    false => self.retain_event(Event::StepFinished(finished)),
                 }
             }
             Event::PhaseStarted(ref started) => {
                 self.phase = Some((started.phase.clone(), Instant::now()));
-                self.passing.remove(PROGRESS);
+                self.latest_only.remove(PROGRESS);
                 self.step = None;
-                self.keep(event);
+                self.retain_event(event);
             }
             Event::PhaseFinished(_) => {
                 self.phase = None;
-                self.keep(event);
-                self.passing.clear();
+                self.retain_event(event);
+                self.latest_only.clear();
             }
             Event::Ended(_) => {
                 self.ended = true;
-                self.keep(event);
+                self.retain_event(event);
             }
-            Event::Note(_) => self.keep(event),
+            Event::Note(_) => self.retain_event(event),
         }
     }
 
-    fn number(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         self.newest += 1;
         self.newest
     }
 
-    fn keep(&mut self, event: Event) {
-        let number = self.number();
+    fn retain_event(&mut self, event: Event) {
+        let number = self.next_number();
         self.events.push((number, event));
     }
 
-    fn pass(&mut self, kind: &'static str, event: Event) {
-        let number = self.number();
-        self.passing.insert(kind, (number, event));
+    fn replace_latest(&mut self, kind: &'static str, event: Event) {
+        let number = self.next_number();
+        self.latest_only.insert(kind, (number, event));
     }
 
-    fn line(&mut self, mut line: v1::LogLine, derived: bool) {
+    fn append_line(&mut self, mut line: v1::LogLine, derived: bool) {
         if line.time_ms == 0 {
             line.time_ms = now().0;
         }
         if line.phase.is_empty() {
             line.phase = self.phase.as_ref().map_or_else(String::new, |(phase, _)| phase.clone());
         }
-        let number = self.number();
-        self.lines.push_back(Line { number, derived, line });
-        if self.lines.len() > KEEP_LINES {
-            self.shorten();
+        let number = self.next_number();
+        self.lines.push_back(FeedLine { number, derived, line });
+        if self.lines.len() > MAX_RETAINED_LINES {
+            self.trim_lines();
         }
     }
 
     /// Drops lines to free space: first trace lines from the older half, then its debug lines, then the oldest lines of
     /// any level.
-    fn shorten(&mut self) {
-        let (before, spare) = (self.lines.len(), KEEP_LINES - KEEP_LINES / 8);
-        let newer = self.lines.get(KEEP_LINES / 2).map_or(0, |line| line.number);
+    fn trim_lines(&mut self) {
+        let (before, target_len) = (self.lines.len(), MAX_RETAINED_LINES - MAX_RETAINED_LINES / 8);
+        let newer = self.lines.get(MAX_RETAINED_LINES / 2).map_or(0, |line| line.number);
         for level in [TRACE, "debug"] {
-            if self.lines.len() > spare {
+            if self.lines.len() > target_len {
                 self.lines.retain(|line| line.number >= newer || line.line.level != level);
             }
         }
-        let excess = self.lines.len().saturating_sub(spare);
+        let excess = self.lines.len().saturating_sub(target_len);
         self.lines.drain(..excess);
         let dropped = before - self.lines.len();
         if let Some(first) = self.lines.front_mut()
@@ -251,7 +251,7 @@ impl State {
 }
 
 /// Returns the log line that describes an event, if it has one.
-fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
+fn derive_log_line(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
     let line = |level: &str, phase: &str, step: Option<u64>, text: String| {
         Some(v1::LogLine { level: level.to_owned(), phase: phase.to_owned(), step, text, ..Default::default() })
     };
@@ -260,7 +260,7 @@ fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLi
         Event::PhaseStarted(e) => line("info", &e.phase, None, format!("phase started: {}", e.detail)),
         Event::PhaseFinished(e) => line("info", &e.phase, None, format!("phase done in {:.3} s", e.seconds)),
         Event::StepFinished(e) => {
-            let (level, text) = of_step(e, before);
+            let (level, text) = describe_step(e, before);
             line(level, &e.phase, Some(e.step), text)
         }
         Event::Note(e) => match e.text.strip_prefix("warning: ") {
@@ -277,18 +277,18 @@ fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLi
 }
 
 /// Returns the level and text of a step's log line.
-fn of_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'static str, String) {
+fn describe_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'static str, String) {
     let mut values: BTreeMap<&str, f64> = step.report.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-    let round = ROUNDS.into_iter().find_map(|(name, one)| Some((name, one, values.remove(name)?)));
+    let round = ROUND_COUNTERS.into_iter().find_map(|(name, one)| Some((name, one, values.remove(name)?)));
     let earlier = |name: &str| before.and_then(|before| before.report.get(name).copied());
-    let what = match round {
+    let label = match round {
         Some((name, one, count)) if count > 0.0 && earlier(name) != Some(count) => format!("{one} {count}"),
         None if !values.is_empty() => format!("step {}", step.step),
         _ => return (TRACE, format!("step {} done", step.step)),
     };
     let values: Vec<String> = values.iter().map(|(name, value)| format!("{name} {}", three_digits(*value))).collect();
     let colon = if values.is_empty() { "" } else { ": " };
-    ("debug", format!("{what} done{colon}{}", values.join(", ")))
+    ("debug", format!("{label} done{colon}{}", values.join(", ")))
 }
 
 /// Formats a number with three significant digits, such as `0.693`, `1230` or `4.57e-9`.
@@ -302,35 +302,35 @@ fn three_digits(value: f64) -> String {
 
 /// The feeds of all jobs. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Feeds {
-    feeds: Arc<Mutex<BTreeMap<JobId, Arc<Feed>>>>,
-    storing: Arc<tokio::sync::Mutex<()>>,
+pub struct JobFeeds {
+    feeds: Arc<Mutex<BTreeMap<JobId, Arc<JobFeed>>>>,
+    store_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Feeds {
+impl JobFeeds {
     /// Locks the writing of job logs, so that an older version of a log never overwrites a newer one.
-    pub async fn storing(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.storing.lock().await
+    pub async fn lock_for_storing(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.store_lock.lock().await
     }
 
     /// Returns the feed of a job, creating it on first use.
-    pub fn of(&self, job: &JobId) -> Arc<Feed> {
+    pub fn for_job(&self, job: &JobId) -> Arc<JobFeed> {
         let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(feed) = feeds.get(job) {
             return Arc::clone(feed);
         }
         let ended: Vec<JobId> = feeds.iter().filter(|(_, feed)| feed.has_ended()).map(|(job, _)| job.clone()).collect();
         // Job ids sort by creation time, so this evicts the oldest feeds.
-        for old in ended.iter().take(ended.len().saturating_sub(KEEP_ENDED)) {
+        for old in ended.iter().take(ended.len().saturating_sub(MAX_ENDED_FEEDS)) {
             feeds.remove(old);
         }
-        let feed = Arc::new(Feed::new());
+        let feed = Arc::new(JobFeed::new());
         feeds.insert(job.clone(), Arc::clone(&feed));
         feed
     }
 
     /// Returns all feeds.
-    pub fn all(&self) -> Vec<(JobId, Arc<Feed>)> {
+    pub fn all(&self) -> Vec<(JobId, Arc<JobFeed>)> {
         let feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         feeds.iter().map(|(job, feed)| (job.clone(), Arc::clone(feed))).collect()
     }
@@ -354,17 +354,17 @@ mod tests {
 
     #[test]
     fn watchers_see_events_and_lines_in_order() {
-        let feed = Feed::new();
+        let feed = JobFeed::new();
         feed.send(started("train"));
         feed.send(log("worker 1 lost"));
         feed.send(Event::StepFinished(v1::StepFinished { phase: "train".into(), step: 1, report: Default::default() }));
         feed.send(step(2));
-        let (events, cursor) = feed.since(0);
+        let (events, cursor) = feed.events_since(0);
         let kinds: Vec<bool> = events.iter().map(|e| matches!(e.event, Some(Event::Log(_)))).collect();
         assert_eq!(kinds, [false, true, false, false]);
         feed.send(Event::Ended(v1::JobEnded { state: "succeeded".into(), ..Default::default() }));
         feed.send(log("too late"));
-        let (events, _) = feed.since(cursor);
+        let (events, _) = feed.events_since(cursor);
         assert!(matches!(&events[..], [v1::WatchJobResponse { event: Some(Event::Ended(_)) }]), "{events:?}");
         let (lines, _, ended) = feed.lines_since(0);
         let texts: Vec<&str> = lines.iter().map(|l| l.text.as_str()).collect();
@@ -375,33 +375,33 @@ mod tests {
 
     #[test]
     fn only_the_newest_progress_is_kept() {
-        let feed = Feed::new();
+        let feed = JobFeed::new();
         feed.send(started("train"));
         for done in 0..100 {
             feed.send(Event::PhaseProgress(v1::PhaseProgress { phase: "train".into(), done, ..Default::default() }));
         }
-        assert_eq!(feed.since(0).0.len(), 2);
+        assert_eq!(feed.events_since(0).0.len(), 2);
         assert_eq!(feed.progress().map(|p| p.done), Some(99));
         feed.send(Event::PhaseFinished(v1::PhaseFinished { phase: "train".into(), seconds: 1.0 }));
         assert_eq!(feed.progress(), None);
     }
 
     #[test]
-    fn steps_give_way_to_what_matters() {
-        let feed = Feed::new();
+    fn step_lines_are_dropped_before_warnings() {
+        let feed = JobFeed::new();
         feed.send(started("train"));
         feed.send(log("worker 1 lost"));
         (1..10_000).for_each(|number| feed.send(step(number)));
         let (lines, _, _) = feed.lines_since(0);
-        assert!(lines.len() <= KEEP_LINES);
+        assert!(lines.len() <= MAX_RETAINED_LINES);
         assert!(lines.iter().any(|l| l.text.ends_with("worker 1 lost")), "{:?}", lines.first());
         assert_eq!(lines.last().and_then(|l| l.step), Some(9_999));
     }
 
     #[test]
     fn a_tree_or_an_epoch_is_one_line() {
-        for (name, one) in ROUNDS {
-            let feed = Feed::new();
+        for (name, one) in ROUND_COUNTERS {
+            let feed = JobFeed::new();
             // More steps than lines are kept.
             for step in 1..=6_000_u64 {
                 let report = [(name.to_owned(), (step / 20) as f64), ("loss".to_owned(), 2.0 / 3.0)].into();
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_three_digits() {
+    fn numbers_have_three_significant_digits() {
         let values = [0.0, -0.012_345, 1234.5, 4.567e-9, 1.0e12, f64::NAN];
         assert_eq!(values.map(three_digits), ["0", "-0.0123", "1230", "4.57e-9", "1.00e12", "NaN"]);
     }

@@ -6,59 +6,59 @@ use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
-use sheaf_runtime::admin::Readiness;
+use sheaf_runtime::admin::ReadinessState;
 use tonic::server::NamedService as _;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health as HealthService, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
 
-use crate::service::jobs::Jobs;
-use crate::service::nodes::Nodes;
-use crate::service::queries::Queries;
-use crate::service::triggers::TriggerDesk;
-use crate::service::workers::Workers;
+use crate::service::jobs::JobServiceImpl;
+use crate::service::nodes::NodeServiceImpl;
+use crate::service::queries::QueryServiceImpl;
+use crate::service::triggers::TriggerServiceImpl;
+use crate::service::workers::WorkerServiceImpl;
 
 /// The serving status, which starts as not serving. It is cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Health {
+pub struct CoordinatorHealth {
     reporter: HealthReporter,
-    readiness: Readiness,
+    readiness: ReadinessState,
 }
 
-impl Health {
+impl CoordinatorHealth {
     /// Creates the status and the gRPC service that reports it.
     pub async fn start() -> (Self, HealthServer<impl HealthService>) {
         let (reporter, service) = health_reporter();
-        let health = Self { reporter, readiness: Readiness::not_yet("it is starting") };
+        let health = Self { reporter, readiness: ReadinessState::new_not_ready("it is starting") };
         health.set(ServingStatus::NotServing).await;
         (health, service)
     }
 
     /// Marks the coordinator as serving.
-    pub async fn serving(&self) {
-        self.readiness.ready();
+    pub async fn set_serving(&self) {
+        self.readiness.set_ready();
         self.set(ServingStatus::Serving).await;
     }
 
     /// Marks the coordinator as not serving.
-    pub async fn not_serving(&self, why: &str) {
-        self.readiness.not_ready(why);
+    pub async fn set_not_serving(&self, why: &str) {
+        self.readiness.set_not_ready(why);
         self.set(ServingStatus::NotServing).await;
     }
 
     /// Returns the readiness state for the admin port.
-    pub fn readiness(&self) -> Readiness {
+    pub fn readiness(&self) -> ReadinessState {
         self.readiness.clone()
     }
 
     async fn set(&self, status: ServingStatus) {
         let services = [
             "",
-            JobServiceServer::<Jobs>::NAME,
-            WorkerServiceServer::<Workers>::NAME,
-            QueryServiceServer::<Queries>::NAME,
-            TriggerServiceServer::<TriggerDesk>::NAME,
-            NodeServiceServer::<Nodes>::NAME,
+            JobServiceServer::<JobServiceImpl>::NAME,
+            WorkerServiceServer::<WorkerServiceImpl>::NAME,
+            QueryServiceServer::<QueryServiceImpl>::NAME,
+            TriggerServiceServer::<TriggerServiceImpl>::NAME,
+            NodeServiceServer::<NodeServiceImpl>::NAME,
         ];
         for service in services {
             self.reporter.set_service_status(service, status).await;

@@ -3,25 +3,25 @@
 //! A driver takes one job through its phases. The coordinator implements no numerical algorithms itself; it calls
 //! `sheaf-learn`.
 
-pub mod accepted;
-mod account;
 pub mod admin;
-pub mod board;
+pub mod background_tasks;
 pub mod consensus;
 pub mod context;
 pub mod crash;
 pub mod driver;
-pub mod duty;
 pub mod event_loop;
 pub mod feed;
 pub mod health;
-pub mod host;
-pub mod joblog;
-pub mod machine;
+pub mod job_log;
 pub mod merge_pool;
 pub mod metrics;
+pub mod plan_cache;
+pub mod query_registry;
+pub mod replicated_state;
 pub mod server;
 pub mod service;
+pub mod stage_aggregator;
+mod stage_timings;
 pub mod validate;
 
 pub use driver::checkpoint::CHECKPOINT_EVERY;

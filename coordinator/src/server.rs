@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_cluster::durable::{Entry, JobState};
+use sheaf_cluster::durable::{ClusterLogEntry, JobState};
 use sheaf_cluster::id::Millis;
-use sheaf_cluster::{Engine, Event, Options as EngineOptions};
-use sheaf_dataflow::stores::{StoreOptions, Stores};
+use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
 use sheaf_proto::v1::query_service_server::QueryServiceServer;
 use sheaf_proto::v1::trigger_service_server::TriggerServiceServer;
 use sheaf_proto::v1::worker_service_server::WorkerServiceServer;
-use sheaf_query::Queries;
-use sheaf_records::documents::Documents;
-use sheaf_records::registry::Registry;
-use sheaf_runtime::admin::{Admin, check_address};
-use sheaf_runtime::auth::{Door, GuardLayer, Role};
-use sheaf_runtime::connect::{self, ClusterPeers, Trust, check_listen};
-use sheaf_runtime::listen::{Connection, accept};
-use sheaf_runtime::pki::Enrolling;
+use sheaf_query::DistributedQueryRunner;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::registry::ModelRegistry;
+use sheaf_runtime::admin::{AdminServer, check_address};
+use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
+use sheaf_runtime::connect::{self, ClusterCredentials, ClusterPeers, check_listen};
+use sheaf_runtime::listen::{AcceptedConnection, accept};
+use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_runtime::tls::ServerTls;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -36,22 +36,22 @@ use tonic_health::pb::health_server::{Health as HealthService, HealthServer};
 use tracing::{debug, error};
 
 use crate::admin::CoordinatorPages;
-use crate::board::Board;
+use crate::background_tasks::{self, BackgroundTaskOptions, TriggerManager};
 use crate::consensus::executor::RaftExecutor;
-use crate::consensus::{Consensus, ConsensusOptions};
-use crate::context::{Context, now};
-use crate::duty::{self, DutyOptions, Triggers};
-use crate::event_loop::{EventLoop, Input, ReduceScatterMode, channel};
-use crate::feed::Feeds;
-use crate::health::Health;
-use crate::machine::Jobs as Machine;
+use crate::consensus::{ConsensusLog, ConsensusOptions};
+use crate::context::{CoordinatorContext, now};
+use crate::event_loop::{EventLoop, LoopInput, ReduceScatterMode, channel};
+use crate::feed::JobFeeds;
+use crate::health::CoordinatorHealth;
 use crate::merge_pool::MergePool;
-use crate::metrics::Metrics;
-use crate::service::nodes::Nodes;
-use crate::service::pieces::Pieces;
+use crate::metrics::CoordinatorMetrics;
+use crate::query_registry::QueryRegistry;
+use crate::replicated_state::ReplicatedJobs;
+use crate::service::nodes::NodeServiceImpl;
+use crate::service::reassembly::PartialAssembler;
 use crate::service::schema_pool::SchemaPool;
-use crate::service::triggers::TriggerDesk;
-use crate::{driver, joblog, service};
+use crate::service::triggers::TriggerServiceImpl;
+use crate::{driver, job_log, service};
 
 /// The maximum size of a request to the node service.
 const MAX_NODE_MESSAGE_BYTES: usize = 16 << 10;
@@ -70,9 +70,9 @@ pub struct CoordinatorOptions {
     /// Object stores that jobs may read; must cover `store`.
     pub stores: StoreOptions,
     /// The authentication between the coordinator and its clients.
-    pub trust: Trust,
+    pub trust: ClusterCredentials,
     /// The settings for issuing node certificates, which requires TLS. `None` disables enrollment.
-    pub enrolling: Option<Enrolling>,
+    pub enrolling: Option<EnrollmentOptions>,
     /// The time without a heartbeat after which a worker is considered lost.
     pub worker_timeout: Duration,
     /// The maximum number of concurrently running jobs.
@@ -91,11 +91,11 @@ pub struct CoordinatorOptions {
     /// longer.
     pub checkpoint_every: Duration,
     /// The options for triggers, alerts and garbage collection.
-    pub duty: DutyOptions,
+    pub background: BackgroundTaskOptions,
 }
 
 /// The grace period for streams and calls to finish during shutdown.
-const GRACE: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// A running coordinator.
 pub struct Coordinator {
@@ -103,9 +103,9 @@ pub struct Coordinator {
     pub address: SocketAddr,
     /// The address of the admin port, if it is enabled.
     pub admin: Option<SocketAddr>,
-    health: Health,
-    _admin: Option<Admin>,
-    context: Context,
+    health: CoordinatorHealth,
+    _admin: Option<AdminServer>,
+    context: CoordinatorContext,
     schema_pool: Arc<SchemaPool>,
     stop: oneshot::Sender<()>,
     failure: watch::Receiver<Option<String>>,
@@ -119,76 +119,78 @@ impl Coordinator {
     pub async fn start(options: CoordinatorOptions) -> anyhow::Result<Self> {
         check_listen(options.listen, &options.trust)?;
         options.admin.map(check_address).transpose()?;
-        let (door, tls) = match &options.trust {
-            Trust::Secret(_) if options.enrolling.is_some() => {
+        let (authentication, tls) = match &options.trust {
+            ClusterCredentials::Secret(_) if options.enrolling.is_some() => {
                 anyhow::bail!("--pki requires TLS; also pass --tls-cert, --tls-key and --tls-ca");
             }
-            Trust::Secret(secret) => (Door::secret(secret), None),
-            Trust::Tls(files) => (Door::Certificate, Some(ServerTls::open(files.clone(), Role::Coordinator)?)),
+            ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
+            ClusterCredentials::Tls(files) => {
+                (AuthMethod::Certificate, Some(ServerTls::open(files.clone(), PeerRole::Coordinator)?))
+            }
         };
-        let stores = Stores::new(options.stores.clone())?;
-        stores.check_conditions(&options.store).await?;
+        let stores = StoreRegistry::new(options.stores.clone())?;
+        stores.check_conditional_writes(&options.store).await?;
         let log = ConsensusOptions { dir: options.state.clone(), node_id: 1, rank: 0, snapshot_after: 1000 };
         let raft = RaftExecutor::start().context("start the thread of the durable log")?;
-        let log: Consensus<Machine> = raft.run(Consensus::open(log)).await?.context("open the durable log")?;
+        let log: ConsensusLog<ReplicatedJobs> = raft.run(ConsensusLog::open(log)).await?.context("open the durable log")?;
         if options.state_is_scratch {
-            log.make_scratch();
+            log.disable_sync();
         }
         let (events, inbox) = channel();
-        let feeds = Feeds::default();
-        let metrics = Metrics::new();
-        let written = metrics.clone();
-        log.observe_writes(move |took| written.log_written(took));
+        let feeds = JobFeeds::default();
+        let metrics = CoordinatorMetrics::new();
+        let log_metrics = metrics.clone();
+        log.observe_writes(move |took| log_metrics.log_written(took));
         let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
         let stores = stores.with_schema_workers(schema_pool.clone());
-        let documents = Documents::new(stores.clone(), &options.store);
-        let registry = Registry::new(stores.clone(), &options.store);
+        let documents = DocumentStore::new(stores.clone(), &options.store);
+        let registry = ModelRegistry::new(stores.clone(), &options.store);
         let base = options.store.clone();
         let (checkpoint_every, closing) = (options.checkpoint_every, CancellationToken::new());
-        let connector = ClusterPeers::of_coordinator(options.trust.clone());
+        let connector = ClusterPeers::for_coordinator(options.trust.clone());
         let peers = Arc::new(move |address: String| {
             let connector = connector.clone();
-            async move { connector.open_channel(&address).await.map(sheaf_query::peer) }
+            async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
-        let queries = Queries::start(stores.clone(), peers).await?;
-        let context = Context {
+        let queries = DistributedQueryRunner::start(stores.clone(), peers).await?;
+        let context = CoordinatorContext {
             log,
             documents,
             registry,
             stores,
             queries,
-            board: Board::new(metrics.queries()),
+            query_registry: QueryRegistry::new(metrics.queries()),
             plans: Default::default(),
-            base,
+            store_root: base,
             events,
-            merging: MergePool::start().context("start the threads that merge partials")?,
+            merge_pool: MergePool::start().context("start the threads that merge partials")?,
             feeds: feeds.clone(),
             metrics,
             checkpoint_every,
             is_durable: !options.state_is_scratch,
             closing,
         };
-        let nodes = Nodes::new(context.clone(), options.enrolling.as_ref())?;
+        let nodes = NodeServiceImpl::new(context.clone(), options.enrolling.as_ref())?;
         let listener = TcpListener::bind(options.listen).await.with_context(|| format!("listen on {}", options.listen))?;
         let address = listener.local_addr()?;
         // Propose directly rather than through the context, which would hang on a stopped log. Startup must report the
         // error.
-        context.log.propose(Entry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
-        let triggers = Arc::new(Triggers::new(context.clone(), options.duty.clone()));
-        let running = lead(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
+        context.log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
+        let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
+        let running = start_leading(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
         let tasks = running.each_ref().map(JoinHandle::abort_handle);
         let (stop, stopped) = oneshot::channel();
-        let (health, health_service) = Health::start().await;
+        let (health, health_service) = CoordinatorHealth::start().await;
         let pages = CoordinatorPages { context: context.clone(), readiness: health.readiness() };
         let admin = match options.admin {
-            Some(listen) => Some(Admin::start(listen, Arc::new(pages)).await?),
+            Some(listen) => Some(AdminServer::start(listen, Arc::new(pages)).await?),
             None => None,
         };
-        health.serving().await;
+        health.set_serving().await;
         let states = (health.clone(), health_service);
         let (fail, failure) = watch::channel(None);
-        let services = (nodes, TriggerDesk(triggers), Arc::clone(&schema_pool));
-        let serving = serve(context.clone(), services, door, accept(listener, tls), states, stopped, running);
+        let services = (nodes, TriggerServiceImpl(triggers), Arc::clone(&schema_pool));
+        let serving = serve(context.clone(), services, authentication, accept(listener, tls), states, stopped, running);
         let server = tokio::spawn(async move {
             if let Err(reason) = serving.await {
                 error!(reason, "the coordinator has failed");
@@ -241,65 +243,71 @@ impl Coordinator {
     /// New requests are rejected, and the streams of watchers and workers end. Unfinished jobs remain in the log and
     /// resume at the next start.
     pub async fn stop(self) -> anyhow::Result<()> {
-        self.health.not_serving("it is stopping").await;
+        self.health.set_not_serving("it is stopping").await;
         // The server may already have stopped and logged the reason.
         let _ = self.stop.send(());
         for task in &self.tasks {
             task.abort();
         }
         self.server.await?;
-        joblog::flush(&self.context).await;
+        job_log::flush(&self.context).await;
         self.context.log.shutdown().await?;
         Ok(())
     }
 }
 
 /// Starts the event loop, the drivers and the background tasks, and requeues the unfinished jobs in the log.
-async fn lead(
-    context: &Context,
+async fn start_leading(
+    context: &CoordinatorContext,
     options: &CoordinatorOptions,
-    triggers: Arc<Triggers>,
-    feeds: Feeds,
-    inbox: mpsc::UnboundedReceiver<Input>,
+    triggers: Arc<TriggerManager>,
+    feeds: JobFeeds,
+    inbox: mpsc::UnboundedReceiver<LoopInput>,
 ) -> anyhow::Result<[JoinHandle<()>; 2]> {
     let (term, jobs) = context.log.read(|jobs| (jobs.0.term, jobs.0.jobs.clone())).await?;
     let timeout = Millis(options.worker_timeout.as_millis() as u64);
-    let engine = Engine::new(
-        EngineOptions {
+    let engine = SchedulerStateMachine::new(
+        SchedulingOptions {
             heartbeat_timeout: timeout,
             max_running_jobs: options.running_jobs,
             speculate: options.speculation,
             weights: options.namespace_weights.clone(),
             namespace_limits: options.namespace_limits.clone(),
-            ..EngineOptions::default()
+            ..SchedulingOptions::default()
         },
         term,
     );
-    let (orders, inbox_of_drivers) = mpsc::unbounded_channel();
-    context.events.send(Input::Drivers(orders));
+    let (driver_commands, driver_inbox) = mpsc::unbounded_channel();
+    context.events.send(LoopInput::Drivers(driver_commands));
     let ended = jobs.iter().filter(|(_, record)| record.has_ended()).map(|(job, _)| job.clone()).collect();
     let mut waiting: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
     let open: Vec<_> = waiting.iter().map(|(job, _)| job.clone()).collect();
-    joblog::restore(context, &open).await;
+    job_log::restore(context, &open).await;
     waiting.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
     for (job, record) in waiting {
         let (namespace, priority, deadline, submitted) = (record.namespace, record.priority, record.deadline, record.submitted);
-        context.events.send(Input::Event(Event::JobQueued { job: job.clone(), namespace, priority, deadline, submitted }));
+        context.events.send(LoopInput::Event(SchedulerEvent::JobQueued {
+            job: job.clone(),
+            namespace,
+            priority,
+            deadline,
+            submitted,
+        }));
         if record.cancel_requested {
-            context.events.send(Input::Event(Event::CancelRequested { job }));
+            context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job }));
         }
     }
     let heartbeat = options.worker_timeout / 10;
     let event_loop =
         tokio::spawn(EventLoop::new(engine, feeds, heartbeat, options.reduce_scatter, context.metrics.clone()).run(inbox));
-    let (context, supervised) = (context.clone(), driver::supervise(context.clone(), inbox_of_drivers));
-    let duty = options.duty.clone();
+    let (context, supervised) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
+    let background = options.background.clone();
     let drivers = tokio::spawn(async move {
         tokio::select! {
             () = supervised => {}
-            never = Box::pin(duty::run(&context, &duty, &triggers)) => match never {},
-            () = joblog::keep(context.clone()) => {}
-            () = async { driver::sweep(context.clone(), ended).await; std::future::pending().await } => {}
+            never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
+            () = job_log::store_periodically(context.clone()) => {}
+            () = async { driver::clean_up_ended_jobs(context.clone(), ended).await; std::future::pending().await } => {}
         }
     });
     Ok([event_loop, drivers])
@@ -307,31 +315,36 @@ async fn lead(
 
 /// Serves requests until it is stopped, or returns the reason why the coordinator failed.
 async fn serve(
-    context: Context,
-    (nodes, triggers, schema_pool): (Nodes, TriggerDesk, Arc<SchemaPool>),
-    door: Door,
-    connections: ReceiverStream<Result<Connection, Infallible>>,
-    (health, health_service): (Health, HealthServer<impl HealthService>),
+    context: CoordinatorContext,
+    (nodes, triggers, schema_pool): (NodeServiceImpl, TriggerServiceImpl, Arc<SchemaPool>),
+    authentication: AuthMethod,
+    connections: ReceiverStream<Result<AcceptedConnection, Infallible>>,
+    (health, health_service): (CoordinatorHealth, HealthServer<impl HealthService>),
     stopped: oneshot::Receiver<()>,
     [mut event_loop, mut drivers]: [JoinHandle<()>; 2],
 ) -> Result<(), String> {
     let kernels = sheaf_learn::kernels::self_test();
-    let (fatal, closing) = (context.log.fatal(), context.closing.clone());
-    let workers = service::workers::Workers { context: context.clone(), kernels, pieces: Pieces::default(), schema_pool };
+    let (fatal, closing) = (context.log.wait_for_failure(), context.closing.clone());
+    let workers = service::workers::WorkerServiceImpl {
+        context: context.clone(),
+        kernels,
+        assembler: PartialAssembler::default(),
+        schema_pool,
+    };
     let workers = WorkerServiceServer::new(workers)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let tasks = context.queries.routes();
-    let queries = QueryServiceServer::new(service::queries::Queries::new(context.clone()))
+    let queries = QueryServiceServer::new(service::queries::QueryServiceImpl::new(context.clone()))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let jobs = JobServiceServer::new(service::jobs::Jobs::new(context))
+    let jobs = JobServiceServer::new(service::jobs::JobServiceImpl::new(context))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     // Unauthenticated clients can call this service, and tokens and signing requests are small.
     let nodes = NodeServiceServer::new(nodes).max_decoding_message_size(MAX_NODE_MESSAGE_BYTES);
     let server = connect::server()
-        .layer(GuardLayer::new(door))
+        .layer(AuthLayer::new(authentication))
         .add_routes(tasks)
         .add_service(workers)
         .add_service(jobs)
@@ -350,10 +363,10 @@ async fn serve(
         _ = &mut event_loop => Err("the event loop ended".to_owned()),
         _ = &mut drivers => Err("the drivers' supervisor ended".to_owned()),
         ended = &mut server => {
-            return Err(ended.map_or_else(|e| sheaf_records::fault::chain(&e), |()| "the server ended".to_owned()));
+            return Err(ended.map_or_else(|e| sheaf_records::error::format_error_chain(&e), |()| "the server ended".to_owned()));
         }
     };
-    health.not_serving(why.as_deref().unwrap_or_else(String::as_str)).await;
+    health.set_not_serving(why.as_deref().unwrap_or_else(String::as_str)).await;
     closing.cancel();
     // Stop the drivers and the event loop first. Otherwise they would mistake the process's exit for store errors.
     for task in [drivers, event_loop] {
@@ -363,7 +376,7 @@ async fn serve(
             let _ = task.await;
         }
     }
-    match tokio::time::timeout(GRACE, server).await {
+    match tokio::time::timeout(SHUTDOWN_GRACE, server).await {
         Ok(Err(error)) => error!(%error, "the server ended"),
         Ok(Ok(())) => {}
         Err(_) => debug!("aborted calls that did not finish within the grace period"),

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use sheaf_coordinator::consensus::{Consensus, ConsensusError, ConsensusOptions, Machine};
+use sheaf_coordinator::consensus::{ConsensusError, ConsensusLog, ConsensusOptions, ReplicatedMachine};
 
 const FOLDER: &str = "CONSENSUS_KILL_FOLDER";
 const FIRST: &str = "CONSENSUS_KILL_FIRST";
@@ -25,7 +25,7 @@ const BATCH: u64 = 3;
 #[derive(Debug, Default)]
 struct Ledger(BTreeMap<u64, u32>);
 
-impl Machine for Ledger {
+impl ReplicatedMachine for Ledger {
     type Entry = (u64, Vec<u8>);
     type Reply = u32;
 
@@ -61,12 +61,12 @@ async fn writer() {
     let first: u64 = std::env::var(FIRST).unwrap().parse().unwrap();
     // Padding fills the disk sooner. It is not stored in the state.
     let padding = vec![7; if first == 0 { 0 } else { 500 }];
-    let log = match Consensus::<Ledger>::open(options(dir)).await {
+    let log = match ConsensusLog::<Ledger>::open(options(dir)).await {
         Ok(log) => log,
         Err(error) => stop(dir, &error.to_string()),
     };
     let mut acks = OpenOptions::new().append(true).create(true).open(dir.join("acks")).unwrap();
-    let fatal = log.fatal();
+    let fatal = log.wait_for_failure();
     let work = async {
         for number in (first..).step_by(BATCH as usize) {
             let batch = (number..number + BATCH).map(|number| (number, padding.clone())).collect();
@@ -101,20 +101,20 @@ fn start(dir: &Path, first: u64, shell: &str) -> Child {
 }
 
 /// Returns the acknowledged numbers, ignoring an incomplete last line.
-fn acks(dir: &Path) -> Vec<u64> {
+fn read_acks(dir: &Path) -> Vec<u64> {
     let text = fs::read_to_string(dir.join("acks")).unwrap_or_default();
-    let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    whole.lines().map(|line| line.parse().unwrap()).collect()
+    let complete = text.rfind('\n').map_or("", |end| &text[..end]);
+    complete.lines().map(|line| line.parse().unwrap()).collect()
 }
 
 /// Reopens the log, verifies it against the acknowledged batches, and returns the next unused number.
-async fn check(dir: &Path, rounds: usize) -> u64 {
+async fn verify_log(dir: &Path, rounds: usize) -> u64 {
     let start = Instant::now();
-    let log = Consensus::<Ledger>::open(options(dir)).await.unwrap();
+    let log = ConsensusLog::<Ledger>::open(options(dir)).await.unwrap();
     println!("ready after {:?}", start.elapsed());
     let ledger = log.read(|ledger| ledger.0.clone()).await.unwrap();
     log.shutdown().await.unwrap();
-    let acks = acks(dir);
+    let acks = read_acks(dir);
     for number in acks.iter().flat_map(|first| *first..first + BATCH) {
         assert_eq!(ledger.get(&number), Some(&1), "acknowledged entry {number}");
     }
@@ -130,14 +130,14 @@ async fn acknowledged_entries_survive_kills_exactly_once() {
     let dir = tempfile::tempdir().unwrap();
     let (mut next, mut random) = (0, 12345u64);
     for round in 0..ROUNDS {
-        let before = acks(dir.path()).len();
+        let before = read_acks(dir.path()).len();
         let mut child = start(dir.path(), next, "");
         // The first rounds are killed while the log is created or recovered, and later rounds during a write.
         if round >= 5 {
-            wait_until(|| acks(dir.path()).len() > before, "first acknowledgement");
+            wait_until(|| read_acks(dir.path()).len() > before, "first acknowledgement");
         }
         if round == 5 {
-            let error = Consensus::<Ledger>::open(options(dir.path())).await.unwrap_err();
+            let error = ConsensusLog::<Ledger>::open(options(dir.path())).await.unwrap_err();
             assert!(matches!(error, ConsensusError::AlreadyOpen { .. }), "{error}");
         }
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -146,7 +146,7 @@ async fn acknowledged_entries_survive_kills_exactly_once() {
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(!dir.path().join("reason").exists(), "{}", fs::read_to_string(dir.path().join("reason")).unwrap());
-        next = check(dir.path(), 1 + round as usize).await;
+        next = verify_log(dir.path(), 1 + round as usize).await;
     }
     println!("{next} entries over {ROUNDS} kills");
     assert!(next >= (ROUNDS - 5) * BATCH, "only {next} entries were written");
@@ -155,7 +155,7 @@ async fn acknowledged_entries_survive_kills_exactly_once() {
 #[tokio::test]
 async fn a_full_disk_stops_the_log_with_a_reason_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let next = check(dir.path(), 0).await;
+    let next = verify_log(dir.path(), 0).await;
     assert_eq!(next, 0);
     let size = fs::metadata(dir.path().join("state/log.redb")).unwrap().len();
     // Writes beyond the file size limit fail as on a full disk. The accompanying SIGXFSZ is ignored.
@@ -164,9 +164,9 @@ async fn a_full_disk_stops_the_log_with_a_reason_and_loses_nothing() {
     let end = child.wait().unwrap();
     assert_eq!(end.code(), Some(70), "{}", fs::read_to_string(dir.path().join("stderr")).unwrap());
     let reason = fs::read_to_string(dir.path().join("reason")).unwrap();
-    println!("{reason}, after {} batches", acks(dir.path()).len());
+    println!("{reason}, after {} batches", read_acks(dir.path()).len());
     assert!(reason.contains("File too large"), "{reason}");
-    check(dir.path(), 1).await;
+    verify_log(dir.path(), 1).await;
 }
 
 fn wait_until(done: impl Fn() -> bool, what: &str) {

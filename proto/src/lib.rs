@@ -25,13 +25,13 @@ mod tests {
     use prost::bytes::Bytes;
 
     #[test]
-    fn a_partial_stays_where_it_was_received() {
+    fn partials_are_decoded_without_copying() {
         let block = BlockValue { present: true, value: Bytes::from(vec![7; 1 << 20]), ..BlockValue::default() };
         let sent = PushBlocksRequest { blocks: vec![block.clone(), block], ..PushBlocksRequest::default() };
         let received = Bytes::from(sent.encode_to_vec());
-        let place = received.as_ptr_range();
+        let buffer_range = received.as_ptr_range();
         let decoded = PushBlocksRequest::decode(received).unwrap();
         assert_eq!(decoded, sent);
-        assert!(decoded.blocks.iter().all(|block| place.contains(&block.value.as_ptr())));
+        assert!(decoded.blocks.iter().all(|block| buffer_range.contains(&block.value.as_ptr())));
     }
 }

@@ -1,6 +1,6 @@
 """Exports a fitted scikit-learn estimator or pipeline as JSON.
 
-The reader is `crates/records/src/foreign/sklearn.rs`.
+The reader is `crates/records/src/model_import/sklearn.rs`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Invented loans, and jobs over them whose segments a column says, so that other libraries can take the same rows."""
+"""Synthetic loans, and jobs that split them by a column so that other libraries can use the same rows."""
 
 import numpy as np
 import pandas as pd

@@ -1,4 +1,4 @@
-"""The program itself in a folder of its own."""
+"""Helpers that run the `sheaf` executable in a temporary directory."""
 
 import contextlib
 import io
@@ -53,7 +53,7 @@ class Case(unittest.TestCase):
 
     @contextlib.contextmanager
     def served(self, line):
-        """The address of a server, which must end in good order."""
+        """Starts `sheaf serve`, yields its URL, and asserts that it shuts down cleanly."""
         command = [PROGRAM, "serve", "--listen", "127.0.0.1:0", "--follow-every", "100ms", *line.split()]
         log = self.folder / "serve.log"
         with (
@@ -61,7 +61,7 @@ class Case(unittest.TestCase):
             subprocess.Popen(command, cwd=self.folder, stdout=subprocess.PIPE, stderr=lines, text=True) as server,
         ):
             try:
-                yield next(said.split()[-1] for said in server.stdout if said.startswith("listening on"))
+                yield next(text.split()[-1] for text in server.stdout if text.startswith("listening on"))
             finally:
                 server.terminate()
         self.assertEqual(server.returncode, 0, log.read_text())

@@ -181,7 +181,7 @@ class TypeMatrixCase(ScoringCase):
         cls.bits = cls.predict("types", "exact.parquet")
 
     def check(self, predictions):
-        """Predictions agree with scikit-learn, and have the same bits on every path."""
+        """Asserts that predictions match scikit-learn and are bit-for-bit identical for every entry point."""
         np.testing.assert_allclose(predictions, self.expected, rtol=1e-6, atol=1e-6)
         np.testing.assert_array_equal(predictions, self.bits)
 

@@ -1,4 +1,4 @@
-"""What the command line prints and accepts: escaping, durations, output paths, job logs and `sheaf init`."""
+"""Command-line input and output: escaping, durations, output paths, job logs and `sheaf init`."""
 
 import contextlib
 import csv
@@ -145,7 +145,9 @@ class JobFiles(Case):
         self.assertEqual([json.loads(line) for line in lines], [{"-x": -1, "z": 5}, {"-x": 1, "z": 6}])
         self.sheaf("plan minus.yaml")
         self.write("minus", **job, features=[{"standardize": "-z"}])
-        self.assertIn(b"`-z` has nothing to take away from", self.sheaf("plan minus.yaml", (2,)).stderr)
+        self.assertIn(
+            b"`-z` excludes a column, but no columns are selected before it", self.sheaf("plan minus.yaml", (2,)).stderr
+        )
 
 
 class JobLogs(Case):

@@ -44,7 +44,7 @@ class Drift(Case):
         return self.ask("monitor m --table rows=new.parquet --workers 1", [code])["monitor"]["figures"]
 
     def assert_distances(self, figures, then, now):
-        """Compares the figures of a column with SciPy's, given the bin of each row in training and now."""
+        """Compares the drift metrics of a column with SciPy's, given the bin of each row in training and now."""
         p, q = (np.bincount(bins, minlength=11) / len(bins) for bins in (then, now))
         self.assertAlmostEqual(figures["jensen_shannon"], jensenshannon(p, q), 12)
         p, q = (np.where(shares > 0, shares, 1e-4) for shares in (p, q))

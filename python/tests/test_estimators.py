@@ -1,4 +1,4 @@
-"""Estimators among scikit-learn's own."""
+"""Sheaf's estimators, used with and compared with scikit-learn's."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ from sheaf import _inputs, estimators
 
 
 class Estimators(Case):
-    def test_they_are_what_the_program_lists(self) -> None:
+    def test_the_generated_module_is_up_to_date(self) -> None:
         script = Path(__file__).parents[1] / "make_estimators.py"
-        said = subprocess.run([sys.executable, str(script), "--check"], capture_output=True, text=True, check=False)
-        self.assertEqual(said.returncode, 0, said.stderr)
+        done = subprocess.run([sys.executable, str(script), "--check"], capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
 
-    def test_parameters_are_scikit_learns(self) -> None:
+    def test_parameters_follow_the_scikit_learn_api(self) -> None:
         for name in estimators.__all__:
             with self.subTest(name):
                 one = getattr(estimators, name)()
@@ -47,7 +47,7 @@ class Estimators(Case):
                 with self.assertRaises(NotFittedError):
                     one.predict([[1.0]])
 
-    def test_least_squares_are_those_of_scikit_learn(self) -> None:
+    def test_least_squares_match_scikit_learn(self) -> None:
         rows, target = load_diabetes(return_X_y=True, as_frame=True)
         weights = np.linspace(1, 3, len(target))
         ours = estimators.LinearRegression().fit(rows, target, sample_weight=weights)
@@ -57,7 +57,7 @@ class Estimators(Case):
         self.assertAlmostEqual(ours.score(rows, target), theirs.score(rows, target), places=12)
         self.assertEqual(list(ours.feature_names_in_), list(rows.columns))
 
-    def test_they_work_inside_pipelines_and_searches(self) -> None:
+    def test_estimators_work_in_pipelines_and_grid_searches(self) -> None:
         rows, target = load_iris(return_X_y=True)
         names = np.array(["setosa", "versicolor", "virginica"])[target]
         model = make_pipeline(StandardScaler(), estimators.LogisticRegression(l2=0.01))
@@ -74,7 +74,7 @@ class Estimators(Case):
         with self.assertRaisesRegex(ValueError, "no value in row 1"):
             estimators.LinearRegression().fit(rows[:3], [1, None, 2])
 
-    def test_rows_without_a_target(self) -> None:
+    def test_unsupervised_estimators(self) -> None:
         rows, _ = load_iris(return_X_y=True)
         found = estimators.KMeans(k=3, seed=1).fit_predict(rows)
         self.assertEqual(sorted(np.bincount(found).tolist())[0] > 30, True)
@@ -98,7 +98,7 @@ def logistic_pair(rows: int, weight_sum: float | None = None, **shared) -> tuple
 
 
 class Classifiers(Case):
-    def test_class_weights_go_to_the_labels_that_they_name(self) -> None:
+    def test_class_weights_are_keyed_by_label(self) -> None:
         cases = [([5, -3], {5: 4}), ([False, True], {False: 3}), ([2, 10, 1], {1: 0.2, 10: 6})]
         cases += [(["spam", "$ham", "Ünsure"], {"spam": 5, "$ham": 2}), ([2.0, 1.0], {2: 7})]
         for labels, weights in cases:

@@ -1,4 +1,4 @@
-"""Metrics, decisions, slices, intervals and explanations beside scikit-learn, Fairlearn and SciPy."""
+"""Metrics, decision thresholds, slices, intervals and explanations, compared with scikit-learn, Fairlearn and SciPy."""
 
 import numpy as np
 from fairlearn import metrics as fair
@@ -33,7 +33,7 @@ def same(ours, theirs):
 
 
 class Metrics(Case):
-    def test_of_numbers(self):
+    def test_regression_metrics(self):
         known = {
             "mape": metrics.mean_absolute_percentage_error,
             "rmsle": metrics.root_mean_squared_log_error,
@@ -65,7 +65,7 @@ class Metrics(Case):
             },
         )
 
-    def test_of_two_classes_with_ties(self):
+    def test_binary_metrics_with_ties(self):
         names = ["mcc", "ks", "balanced_accuracy", "gains@10", "lift@20", "calibration_error"]
         found = run(train={"algorithm": "decision_tree", "task": "binary", "max_depth": 4}, evaluate={"metrics": names})
         rows = scored(found)
@@ -82,7 +82,7 @@ class Metrics(Case):
         ]
         same(found.metrics.test, dict(zip(names, theirs, strict=True)))
 
-    def test_of_many_classes(self):
+    def test_multiclass_metrics(self):
         evaluate = {"metrics": ["mcc", "top_2_accuracy", {"off": "avg(abs(prediction - target))"}], "slices": "sex"}
         found = run("grade", train={"algorithm": "logistic_regression", "task": "multiclass"}, evaluate=evaluate)
         for ours, rows in ((found.metrics.test, TEST), (found.slices.to_pylist()[0], TEST[TEST["sex"] == "f"])):
@@ -97,16 +97,16 @@ class Metrics(Case):
                 },
             )
 
-    def test_what_cannot_be_measured_is_refused_before_the_job(self):
-        for evaluate, said in (
-            ({"metrics": {"x": "amount * 2"}}, "no arithmetic over aggregates"),
+    def test_invalid_evaluation_settings_are_rejected_at_planning(self):
+        for evaluate, message in (
+            ({"metrics": {"x": "amount * 2"}}, "not an arithmetic expression over aggregates"),
             ({"metrics": {"x": "count(DISTINCT sex)"}}, "without DISTINCT"),
             ({"metrics": {"x": "sum(amuont)"}}, "did you mean `amount`"),
-            ({"metrics": {"x": "max(sex)"}}, "sums up numbers"),
+            ({"metrics": {"x": "max(sex)"}}, "can only aggregate numbers"),
             ({"slices": "regoin"}, "did you mean `region`"),
             ({"limits": {"test.auc": {"not_below": "nobody@1"}}}, "not found"),
         ):
-            with self.assertRaisesRegex(sheaf.InvalidJob, said):
+            with self.assertRaisesRegex(sheaf.InvalidJob, message):
                 job(evaluate=evaluate).plan()
 
 
@@ -181,7 +181,7 @@ class Groups(Case):
                 same(ours["auc"], areas.by_group)
                 same(found.result.fairness.test[name], {"calibration_within_groups": ours["calibration_error"].max()})
 
-    def test_a_broken_limit_names_its_slice_and_nothing_is_published(self):
+    def test_a_violated_limit_names_its_slice_and_nothing_is_published(self):
         limits = {"test.auc[region]": {"min": 0.99}, "test.disparate_impact[sex]": {"min": 0.99}}
         with self.assertRaisesRegex(sheaf.CheckFailedError, r"(?s)test.auc\[region=north\].*disparate_impact\[sex\]"):
             run(evaluate={"fairness": "sex", "limits": limits}, publish={"model": "unfair"})
@@ -190,20 +190,20 @@ class Groups(Case):
         with self.assertRaisesRegex(sheaf.SheafError, "`id` has more than 2000 slices"):
             run(split={"test": 0.9}, evaluate={"slices": "id"})
 
-    def test_production_is_measured_over_the_same_rows(self):
+    def test_the_production_model_is_evaluated_on_the_same_rows(self):
         gated = job(
             evaluate={"confidence": True, "limits": {"test.auc": {"not_below": "production"}}},
             publish={"alias": "production"},
         )
         first = gated.run(quiet=True)
-        self.assertIn("no model loans@production yet", " ".join(first.result.warnings))
-        with self.assertRaisesRegex(sheaf.CheckFailedError, "by loans@1") as worse:
+        self.assertIn("baseline model loans@production does not exist yet", " ".join(first.result.warnings))
+        with self.assertRaisesRegex(sheaf.CheckFailedError, "based on loans@1") as worse:
             gated.run({"features": [{"drop": "debt"}]}, quiet=True)
         self.assertEqual(worse.exception.run.result.limits[0]["min"], first.metrics.test.auc)
         self.assertLess(worse.exception.run.result.baselines.production.differences.auc.interval[1], 0)
         self.assertEqual(gated.run(quiet=True).result.model.version, 1)
 
-    def test_slices_and_fairness_are_held_to_another_model_with_a_margin(self):
+    def test_slices_and_fairness_are_compared_with_a_baseline_within_a_margin(self):
         first = run(evaluate={"slices": "region", "fairness": "sex"}, publish={"model": "held", "alias": "production"})
         limits = {
             "test.auc[region]": {"not_below": {"model": "held@1", "by": 0.01}},
@@ -214,10 +214,10 @@ class Groups(Case):
         north, odds = told["test.auc[region=north]"], told["test.equalized_odds[sex]"]
         self.assertAlmostEqual(north["min"], north["value"] - 0.01)
         self.assertAlmostEqual(odds["max"], first.result.fairness.test["sex"]["equalized_odds"] + 0.02)
-        with self.assertRaisesRegex(sheaf.CheckFailedError, r"test.auc\[region=north\].*by held@1"):
+        with self.assertRaisesRegex(sheaf.CheckFailedError, r"test.auc\[region=north\].*based on held@1"):
             run(features=[{"drop": "debt"}], evaluate={"slices": "region", "fairness": "sex", "limits": limits})
 
-    def test_small_slices_are_not_held_to_a_limit(self):
+    def test_limits_skip_small_slices(self):
         slices = run(evaluate={"slices": "region"}).slices.to_pandas()
         most = int(slices["rows"].max())
         found = run(evaluate={"limits": {"test.auc[region]": {"min": 0.5, "min_rows": most}}})
@@ -240,10 +240,10 @@ class Certainty(Case):
         rows = scored(found)
         for name, of in (("auc", metrics.roc_auc_score), ("brier", lambda y, p: np.mean((y - p) ** 2))):
             interval, error = self.bootstrap(of, rows["bad"], rows["probability"])
-            # Either end of either bootstrap is off by 0.06 standard errors as a rule.
+            # The endpoints of each bootstrap interval are typically off by 0.06 standard errors.
             assert_allclose(found.result.intervals.metrics[name], interval, atol=0.3 * error)
 
-    def test_is_one_better_than_another(self):
+    def test_significance_of_the_difference_between_two_models(self):
         weak, strong = run(features=[{"drop": "income"}], seed=1), run()
         tests = sheaf.compare([weak.model, strong.model], TEST).tests[strong.id]
         self.assertEqual(
@@ -257,7 +257,7 @@ class Certainty(Case):
 
 
 class Explanations(Case):
-    def test_importance_and_dependence_also_where_rows_are_sorted_by_a_feature(self):
+    def test_importance_and_dependence_with_rows_sorted_by_a_feature(self):
         found = run(rows=ROWS.sort_values("debt"), evaluate={"explain": {"repeats": 40}}).result.explanation
         model = logistic(part("train"), 0.1)
         theirs = permutation_importance(model, TEST[X], TEST["bad"], scoring="roc_auc", n_repeats=40, random_state=0)

@@ -35,7 +35,7 @@ class GroupFolds(FeatureCase):
         x = draw.normal(size=len(site))
         return pd.DataFrame({"site": site, "x": x, "y": x + site % 3 + draw.normal(size=len(site))})
 
-    def test_folds_and_their_scores_are_those_of_group_k_fold(self):
+    def test_folds_and_their_scores_match_group_k_fold(self):
         for seed, count, folds in [(1, 4, 4), (2, 11, 5), (3, 7, 3)]:
             with self.subTest(seed=seed):
                 rows = self.draw_sites(seed, count)

@@ -104,7 +104,7 @@ class NestedJson(FormatCase):
             place = maybe({"zip": maybe(f"z{rng.randrange(9)}"), "x": rng.random()})
             return {"id": number, "user": maybe({"age": rng.randrange(90), "place": place}), "note": None}
 
-        # The first file has no object at all, so only the second one says what `user` is.
+        # The first file has no object at all, so only the second one determines the type of `user`.
         self.put("users/a.jsonl", json.dumps({"id": -1, "user": None, "note": None}))
         self.put("users/b.jsonl", "\n".join(json.dumps(record(number)) for number in range(80)))
         expected = duckdb.sql(
@@ -161,7 +161,7 @@ class UnsupportedFormats(FormatCase):
             with self.subTest(path):
                 self.assertRegex(self.error(f"data schema {path}"), f"{words}.*not supported")
 
-    def test_workbook_beside_a_table_is_left_out(self):
+    def test_a_workbook_in_a_table_directory_is_ignored(self):
         self.put("mixed/notes.xlsx", b"PK")
         pq.write_table(pa.table({"a": [1, 2]}), self.folder / "mixed/part.parquet")
         self.assertEqual(self.ask("data schema mixed")["rows"], 2)

@@ -31,7 +31,7 @@ AGGREGATES = {
 def random_table(draw, rows, zone, day, unit):
     """Returns entities and times on a half-hourly grid around a day. A `unit` of None gives dates."""
     start = dt.datetime.fromisoformat(day).replace(tzinfo=dt.UTC)
-    # Half of the times are whole days from the small hours of the change, so that lags and window ends hit it.
+    # Half of the times are whole days away from the night of the change, so that lags and window ends hit it.
     steps = [
         draw.choice([draw.randint(-200, 200), 48 * draw.randint(-3, 3) + draw.randint(-2, 14)]) for _ in range(rows)
     ]
@@ -144,7 +144,7 @@ class History(HistoryCase):
         self.run_history({"r": rows, "e": one_event_each([Decimal(2**53 + 1), Decimal("6.6")])}, count)
         self.assertEqual(self.prepared()["e_count_all"].to_list(), [0, 1, 0])
         error = self.run_history({"r": rows, "e": one_event_each([2.0**53])}, count, [1, 2])
-        self.assertIn("column `k` of `e` holds the key 9007199254740992", error)
+        self.assertIn("column `k` of `e` contains the key 9007199254740992", error)
         error = self.run_history({"r": rows, "e": one_event_each([dt.date(2026, 1, 1)])}, count, [2])
         self.assertIn("cannot be matched", error)
 
@@ -162,11 +162,11 @@ class History(HistoryCase):
     def test_unusable_times_are_rejected_by_name(self):
         rows, count = one_event_each([1], self.LATER), {"e": {"count": True}}
         error = self.run_history({"r": rows, "e": one_event_each([1], 20260501)}, count, [1, 2])
-        self.assertIn("column `at` of `e` holds 20260501, which looks like a date", error)
+        self.assertIn("column `at` of `e` contains 20260501, which looks like a date", error)
         error = self.run_history({"r": rows, "e": one_event_each([1], dt.date(1, 1, 1))}, count, [1, 2])
-        self.assertIn("column `at` of `e` holds 0001-01-01", error)
+        self.assertIn("column `at` of `e` contains 0001-01-01", error)
         error = self.run_history({"r": one_event_each([1], dt.date(9999, 12, 31)), "e": rows}, count, [1, 2])
-        self.assertIn("column `at` of `r` holds 9999-12-31", error)
+        self.assertIn("column `at` of `r` contains 9999-12-31", error)
 
     def test_look_ahead_check_accepts_events_outside_the_supported_years(self):
         days = [dt.date(2026, 5, day) for day in range(1, 21)]
@@ -192,7 +192,7 @@ class History(HistoryCase):
                 paths = {name: {"path": f"{name}.parquet", "time": "at"} for name in "re"}
                 self.write("job", tables=paths, history={"rows": "r", "by": "k", **count})
                 warnings = " ".join(self.ask("plan job.yaml")["warnings"])
-                self.assertEqual("sees the events of its whole day" in warnings, evidence is not None)
+                self.assertEqual("sees all events of its day" in warnings, evidence is not None)
                 self.assertIn(evidence or "", warnings)
 
 
@@ -216,10 +216,10 @@ class LookAhead(HistoryCase):
         for times in [seconds, seconds.cast(pl.Int32), with_nan]:
             with self.subTest(times.dtype):
                 # The first cut is at the median day, so its rows and all earlier ones lose events.
-                self.assertIn("`n` has seen the future in 11 of 20 rows", self.check_total(times, 8))
+                self.assertIn("`n` depends on future data in 11 of 20 rows", self.check_total(times, 8))
 
     def test_numbers_that_are_not_seconds_are_rejected(self):
-        self.assertRegex(self.check_total(self.DAYS.dt.epoch("ms"), 1), "`at` of `e` holds .*to_timestamp_millis")
+        self.assertRegex(self.check_total(self.DAYS.dt.epoch("ms"), 1), "`at` of `e` contains .*to_timestamp_millis")
         self.assertIn("looks like a date", self.check_total(self.DAYS.dt.strftime("%Y%m%d").cast(pl.Int32), 1))
 
     def test_events_before_the_local_midnight_are_not_the_future(self):

@@ -1,4 +1,4 @@
-"""`sheaf models import`: ONNX files beside onnxruntime, served matrices, and damaged files."""
+"""`sheaf models import`: ONNX files compared with onnxruntime, served matrices, and damaged files."""
 
 import json
 import struct
@@ -119,7 +119,7 @@ class DamagedFiles(Case):
                 ("not finite", change({"split_conditions": [0.5, np.nan, 1.0]})),
                 ("category sets", change(huge_set)),
                 ("without content", b"{i\x01a[$Z#L" + struct.pack(">q", 2**62)),
-                ("length is no whole number", b"{i\x01a" + b"S" * 1_000_000),
+                ("length is not an integer", b"{i\x01a" + b"S" * 1_000_000),
             ]
         )
 
@@ -127,7 +127,7 @@ class DamagedFiles(Case):
         self.assert_rejected(
             [
                 ("9000000000000 outputs", make_lightgbm(num_tree_per_iteration=9 * 10**12)),
-                ("not as many", make_lightgbm(max_feature_idx=2**64 - 1)),
+                ("feature names does not match `max_feature_idx`", make_lightgbm(max_feature_idx=2**64 - 1)),
                 ("category sets", make_lightgbm(decision_type=1, threshold=1e30)),
                 ("not finite", make_lightgbm(leaf_value="inf 4")),
                 ("not finite", make_lightgbm(threshold="nan")),

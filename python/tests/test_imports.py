@@ -1,4 +1,4 @@
-"""`import_model` beside XGBoost, LightGBM and scikit-learn: a sample of the grid, the probe check, and the metadata."""
+"""`import_model` compared with XGBoost, LightGBM and scikit-learn: a grid sample, the probe check, and metadata."""
 
 import json
 import subprocess

@@ -57,7 +57,7 @@ class OversizedInput(Case):
 
         for statement, words in [
             ("SELECT a" + "['k']" * 90_000 + " FROM (SELECT 1 AS a)", "too many operators"),
-            ("SELECT CAST(1 AS " + "STRUCT<a INT, b " * 30_000 + "INT" + " >" * 30_000 + ")", "levels of parentheses"),
+            ("SELECT CAST(1 AS " + "STRUCT<a INT, b " * 30_000 + "INT" + " >" * 30_000 + ")", "brackets are nested"),
             ("SELECT 1, 2" + " UNION SELECT 1, 2" * 50_000, "too many queries"),
             ("SELECT " + ", ".join(f"rank() OVER (ORDER BY {n} + 1)" for n in range(1500)), "different windows"),
             ("SELECT " + ", ".join(f"{n} AS c{n}" for n in range(15_000)), "too wide to plan"),

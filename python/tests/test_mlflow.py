@@ -1,4 +1,4 @@
-"""Runs and models in MLflow, by its real server."""
+"""Logging of runs and models to a real MLflow server on loopback."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 from unittest import mock
 
-# It would call home from a thread that changes the environment.
+# MLflow would send telemetry from a thread that changes the environment.
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
 # The server would start nine more Python processes for background jobs.
 os.environ["MLFLOW_SERVER_ENABLE_JOB_EXECUTION"] = "false"
@@ -72,11 +72,11 @@ class Tracking(Case):
 
     @classmethod
     def _stop(cls) -> None:
-        # Its workers belong to its group.
+        # The server's workers are in its process group.
         os.killpg(cls.server.pid, 15)
         cls.server.wait()
 
-    def test_a_run_is_there_with_its_steps_its_report_and_its_model(self) -> None:
+    def test_a_run_is_logged_with_its_metric_history_report_and_model(self) -> None:
         run = sheaf.Job(ROOT / "examples/breast-cancer/job.yaml").run(quiet=True)
         logged = sheaf.mlflow.log(run, "tumours", uri=self.uri, register="tumours")
         mlflow.set_tracking_uri(self.uri)
@@ -92,7 +92,7 @@ class Tracking(Case):
         wanted = run.model.predict(rows)
         for place in (logged.model_uri, f"runs:/{logged.run_id}/model", "models:/tumours/1"):
             pd.testing.assert_frame_equal(mlflow.pyfunc.load_model(place).predict(rows), wanted)
-        # The experiment is there by now.
+        # The experiment already exists this time.
         again = sheaf.mlflow.log(run, "tumours", uri=self.uri, model=False)
         self.assertIsNone(again.model_uri)
 
@@ -184,7 +184,7 @@ class Tracking(Case):
         client.log_batch(run_id, params=[mlflow.entities.Param(key, "1") for key in valid.values()])
         self.assertEqual(set(client.get_run(run_id).data.params), set(valid.values()))
 
-    def test_what_is_no_server_is_said(self) -> None:
+    def test_a_missing_tracking_uri_is_reported(self) -> None:
         run = sheaf.Run("none", sheaf.cluster("none"), {"name": "none", "phases": []})
         unset = mock.patch.dict(os.environ, {"MLFLOW_TRACKING_URI": ""})
         with unset, self.assertRaisesRegex(ValueError, "MLFLOW_TRACKING_URI"):

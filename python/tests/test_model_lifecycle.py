@@ -46,7 +46,7 @@ class Lifecycle(Case):
         self.assertEqual(production.record["version"], 2)
         self.assertEqual(first.rollback().reference, "rents@1")
         self.assertEqual([change["version"] for change in first.history()], [1, 2, 3, 2, 1])
-        with self.assertRaisesRegex(sheaf.InvalidJob, "cannot be an alias"):
+        with self.assertRaisesRegex(sheaf.InvalidJob, "is not a valid alias"):
             first.promote("latest")
 
     def test_export_card_and_report(self) -> None:

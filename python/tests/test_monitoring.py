@@ -1,4 +1,4 @@
-"""Figures beside those of SciPy, scikit-learn and Fairlearn, and how often it cries out for nothing."""
+"""Monitoring metrics compared with SciPy, scikit-learn and Fairlearn, and the false alarm rate."""
 
 import numpy as np
 import pandas as pd
@@ -43,10 +43,10 @@ class Figures(Case):
         self.sheaf(f"predict {model} --table rows={file} --to out-{model} --monitor off")
         return pd.read_parquet(self.folder / f"out-{model}").sort_values("id")
 
-    def test_distances_are_those_of_scipy(self):
+    def test_distances_match_scipy(self):
         now = people(5000, 2, shift=0.8)
         now.to_parquet(self.folder / "now.parquet", row_group_size=700)
-        # Up to a thousand values of a column are all kept.
+        # The profile stores every value of a column that has at most 1,000.
         for rows, close in [(1000, 1e-12), (12000, 1e-3)]:
             then, name = people(rows, 1), f"m{rows}"
             self.train(name, then, monitor=True, **JOB)
@@ -119,8 +119,8 @@ class Figures(Case):
         self.assertAlmostEqual(late["figures"]["sex"]["equal_opportunity"], gap, 12)
         self.assertIn(b"id, bad", self.sheaf("monitor late --table rows=new.parquet --labels new.parquet", [2]).stderr)
 
-    def test_a_hundred_looks_without_drift(self):
-        # Every distance is beyond such a limit: only the rate stands between chance and an alarm.
+    def test_false_alarm_rate_over_100_runs_without_drift(self):
+        # Every distance exceeds a limit of 0, so only `false_alarms` keeps sampling noise from raising an alarm.
         monitor = {"drift": [{"max": 0}, {"metric": "null_shift", "max": 0}], "false_alarms": 0.05}
         look = lambda name, rows: self.sheaf(f"predict {name} --table rows=- --to - --monitor on", [0, 8], stream(rows))  # noqa: E731
         alarms = 0
@@ -128,16 +128,16 @@ class Figures(Case):
             self.train(f"calm{model}", people(rows, 100 + model), monitor=monitor, **JOB)
             for run, rows in enumerate([100, 300, 2000, 10000] * 5):
                 alarms += look(f"calm{model}", people(rows, 1000 + 20 * model + run)).returncode == 8
-        print(f"{alarms} alarms in 100 looks")
+        print(f"{alarms} alarms in 100 runs")
         self.assertLessEqual(alarms, 5)
         self.assertIn(b"income.psi is", look("calm2", people(2000, 7, shift=0.2)).stderr)
         self.assertIn(b"age.psi has no value", look("calm2", people(200, 7).assign(age=np.nan)).stderr)
 
-    def test_what_cannot_be_watched_is_said_before_training(self):
+    def test_invalid_monitor_settings_are_rejected_before_training(self):
         people(50, 0).to_parquet(self.folder / "few.parquet")
         for monitor, why in [
             ({"drift": {"max": 1, "columns": "incom"}}, b"`income`"),
-            ({"drift": {"max": 1, "columns": "sex"}}, b"does not read"),
+            ({"drift": {"max": 1, "columns": "sex"}}, b"does not use `sex`"),
             ({"prediction": {"max": 1, "columns": "score"}}, b"prediction and probability"),
             ({"quality": {"metric": "rmse", "max": 1}}, b"not a metric of binary"),
         ]:

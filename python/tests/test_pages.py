@@ -1,4 +1,4 @@
-"""The page about Python, word for word."""
+"""Runs the examples in the Python guide, and checks that the notebooks are up to date."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 
 class Pages(Case):
-    def test_the_page_runs_from_its_first_line_to_its_last(self) -> None:
+    def test_every_example_in_the_guide_runs(self) -> None:
         shutil.copytree(ROOT / "examples" / "breast-cancer", "examples/breast-cancer")
         blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/guides/python.md").read_text(), re.M | re.S)
         self.assertGreater(len(blocks), 5)
@@ -23,7 +23,7 @@ class Pages(Case):
             exec(compile(block, "docs/guides/python.md", "exec"), names)
         self.assertGreater(names["run"].metrics.test.auc, 0.95)
 
-    def test_the_notebooks_say_what_their_pages_say(self) -> None:
+    def test_the_notebooks_match_their_source_pages(self) -> None:
         sys.path.insert(0, str(ROOT / "python"))
         from make_notebooks import PAGES, notebook
 

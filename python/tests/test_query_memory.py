@@ -17,7 +17,7 @@ from program import PROGRAM, Case
 # With 64 MiB, a worker runs one task at a time, which gets 32 MiB.
 SMALL = "--workers 1 --threads 64 --memory 64MiB"
 AMPLE = "--workers 2 --threads 1 --memory 4GiB"
-SORTED_ON_DISK = "it is sorted on disk"
+SORTED_ON_DISK = "sorting it on disk"
 
 
 class LoggedCase(Case):
@@ -176,7 +176,7 @@ class ShufflePartitions(LoggedCase):
         plan, _ = self.logged("sql", "--explain", "--table", "t=t.parquet", *shape, sql)
         return max(int(count) for count in re.findall(r"Hash\(\[.*?\], ([0-9]+)\)", plan))
 
-    def test_they_follow_the_data(self):
+    def test_the_partition_count_depends_on_the_data_size(self):
         self.table("t", id=np.arange(20_000), few=np.arange(20_000) % 2)
         expanding = "SELECT a.id, sum(a.id * b.id) FROM t a JOIN t b ON {} GROUP BY a.id"
         self.assertEqual(self.partitions(expanding.format("a.id = b.id")), 8)

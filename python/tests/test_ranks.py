@@ -1,4 +1,4 @@
-"""Exact ranks and the `unique` check beside scikit-learn and pandas, with and without reduce-scatter."""
+"""Exact ranks and the `unique` check compared with scikit-learn and pandas, with and without reduce-scatter."""
 
 import contextlib
 import os
@@ -116,7 +116,7 @@ class RanksCase(Case):
 
 
 class SmallData(RanksCase):
-    def test_owners_give_the_results_of_the_coordinator(self):
+    def test_reduce_scatter_matches_merging_on_the_coordinator(self):
         rows = generate_rows(24_000, seed=1)
         self.write_jobs(rows, 2000, confidence={"level": 0.9, "replicates": 20})
         merged = self.run_jobs(["plain", "weighted"], "never", 1)

@@ -1,4 +1,4 @@
-"""All entry points accept the same rows and give the same bits. Expected predictions come from scikit-learn."""
+"""All entry points accept the same rows and give identical predictions, which match scikit-learn."""
 
 import json
 
@@ -60,17 +60,21 @@ class TypeMatrix(TypeMatrixCase):
             for column, value in [("floor", "25e-1"), ("floor", "1e3"), ("items", "1e17"), ("member", "0.5")]:
                 wrong = records(spelled.head(2).assign(**{column: value}))
                 error = self.post(f"{url}/invocations", 400, json=wrong).json()["error"]
-                self.assertIn(f'column `{column}` holds "{value}"', error)
+                self.assertIn(f'column `{column}` contains "{value}"', error)
 
-    def test_values_that_do_not_fit_are_rejected_alike(self):
+    def test_every_entry_point_rejects_values_of_the_wrong_type(self):
         rows = self.new.head(3)
         with self.served("types") as url:
             for column, value, message in [
-                ("items", 2.5, "column `items` holds 2.5; the model knows integers"),
-                ("weight", "heavy", 'column `weight` holds "heavy"; the model knows numbers'),
-                ("shop", 1067, "column `shop` holds 1067; the model knows text"),
-                ("member", 2, "column `member` holds 2; the model knows booleans"),
-                ("day", pd.Timestamp("2026-03-01 08:00"), "column `day` holds 2026-03-01T08:00:00; the model knows"),
+                ("items", 2.5, "column `items` contains 2.5; the model expects integers"),
+                ("weight", "heavy", 'column `weight` contains "heavy"; the model expects numbers'),
+                ("shop", 1067, "column `shop` contains 1067; the model expects strings"),
+                ("member", 2, "column `member` contains 2; the model expects booleans"),
+                (
+                    "day",
+                    pd.Timestamp("2026-03-01 08:00"),
+                    "column `day` contains 2026-03-01T08:00:00; the model expects",
+                ),
             ]:
                 with self.subTest(column):
                     wrong = rows.assign(**{column: value})

@@ -1,4 +1,4 @@
-"""`sheaf serve` as clients see it: MLflow's own, and plain HTTP. What is right is what `sheaf predict` writes."""
+"""`sheaf serve` through MLflow's client and plain HTTP. `sheaf predict` gives the expected predictions."""
 
 import json
 import time
@@ -31,7 +31,7 @@ JOB = {
 def until(condition):
     end = time.monotonic() + 120
     while not condition():
-        assert time.monotonic() < end, "waited two minutes"
+        assert time.monotonic() < end, "timed out after two minutes"
         time.sleep(0.01)
 
 
@@ -49,7 +49,7 @@ class Serving(Case):
         return pd.read_parquet(cls.folder / model).sort_values("id").drop(columns="id").to_dict("list")
 
     def setUp(self):
-        # A difference of thousands of lines takes hours to be found.
+        # unittest would take hours to compute a diff of thousands of lines.
         self.addTypeEqualityFunc(dict, lambda a, b, msg=None: self.assertTrue(a == b, f"{a!s:.300}\n{b!s:.300}"))
 
     def post(self, url, body, status=200, **more):
@@ -62,7 +62,7 @@ class Serving(Case):
             return pa.ipc.open_stream(answer.content).read_all().to_pydict()
         return pd.DataFrame(answer.json()["predictions"]).rename(columns={0: "prediction"}).to_dict("list")
 
-    def test_every_form_gives_the_bits_of_predict(self):
+    def test_every_request_format_matches_predict_exactly(self):
         with self.served("m@1 m@2") as url:
             client = ScoringServerClient(*url.removeprefix("http://").split(":"))
             client.ping()
@@ -71,7 +71,7 @@ class Serving(Case):
                 at=NEW["at"].dt.tz_convert("Asia/Tokyo")
             )
             for body, headers in [
-                ({"dataframe_records": TEXTS.assign(id="not looked at").to_dict("records")}, {}),
+                ({"dataframe_records": TEXTS.assign(id="ignored value").to_dict("records")}, {}),
                 ({"dataframe_split": TEXTS.iloc[:, ::-1].to_dict("split")}, {}),
                 ({"inputs": TEXTS.to_dict("list")}, {}),
                 ({"instances": TEXTS.to_numpy().tolist()}, {}),
@@ -132,17 +132,17 @@ class Serving(Case):
             answer = self.post(f"{url}/v2/models/theirs/infer", {"inputs": [matrix]}).json()
         np.testing.assert_allclose(answer["outputs"][0]["data"], theirs.predict(ROWS[X]), 1e-12)
 
-    def test_a_query_that_is_not_row_wise_is_said(self):
+    def test_a_query_that_is_not_row_wise_is_reported(self):
         query = "SELECT id, bad, income - avg(income) OVER (PARTITION BY region) AS above FROM rows"
         self.train("whole", ROWS, prepare=query, columns={"target": "bad", "key": "id"}, train=TREES)
         with self.served("whole") as url:
             self.assertRegex(
-                self.post(f"{url}/invocations", [ROW], 400).json()["message"], "does not go row by row.*`above`"
+                self.post(f"{url}/invocations", [ROW], 400).json()["message"], "cannot be evaluated row by row.*`above`"
             )
             self.post(f"{url}/invocations", [{"above": 1.5}])
-            # Callers would have to send other rows.
+            # The new version needs different input columns, so the server must not switch to it.
             self.train("whole", ROWS, train=TREES, **JOB)
-            until(lambda: "change the callers" in (self.folder / "serve.log").read_text())
+            until(lambda: "update the callers" in (self.folder / "serve.log").read_text())
             self.assertEqual(self.post(f"{url}/invocations", [{"above": 1.5}]).headers["sheaf-model"], "whole@1")
 
     def test_text_is_read_as_in_training_and_needs_no_label(self):
@@ -160,22 +160,22 @@ class Serving(Case):
         self.assertEqual(self.frame(answer), self.predicted("swiss", "swiss.csv"))
         self.assertEqual(self.ask("monitor swiss --table rows=later.csv")["monitor"]["rows"], len(ROWS))
 
-    def test_wrong_requests_say_what_and_where(self):
+    def test_errors_for_invalid_requests_name_the_problem_and_its_location(self):
         whole = stream(NEW[:5])
         with self.served("m@1 --max-body 64KiB") as url:
             for body, headers, status, why in [
-                ([ROW, ROW | {"income": "1,5"}], {}, 400, 'row 2: column `income` holds "1,5"'),
-                ([ROW | {"at": 1767225600}], {}, 400, "`at`.*a time as text"),
+                ([ROW, ROW | {"income": "1,5"}], {}, 400, 'row 2: column `income` contains "1,5"'),
+                ([ROW | {"at": 1767225600}], {}, 400, "`at`.*timestamps, so pass a string"),
                 ([ROW | {"at": "03/04/2026"}], {}, 400, "`at`.*03/04/2026"),
                 ([{"incom": 1}], {}, 400, "reads `income`"),
                 ({"inputs": [[1, 2]]}, {}, 400, "2 values, not 6"),
                 ({"rows": [ROW]}, {}, 400, "dataframe_split"),
-                (b"income, region\n1, north", {"Content-Type": "text/csv"}, 400, "blank stands before `region`"),
-                (b"{", {}, 400, "no JSON"),
+                (b"income, region\n1, north", {"Content-Type": "text/csv"}, 400, "a space before `region`"),
+                (b"{", {}, 400, "not valid JSON"),
                 (b"<a/>", {"Content-Type": "text/xml"}, 415, "text/csv"),
-                (whole[:-40], ARROW, 400, "broke off"),
+                (whole[:-40], ARROW, 400, "Arrow IPC stream, or it is truncated"),
                 (b" " * 70_000, {}, 413, "--max-body"),
-                (stream(pa.table({"income": np.zeros(100_000)}), compression="zstd"), ARROW, 413, "unpacked"),
+                (stream(pa.table({"income": np.zeros(100_000)}), compression="zstd"), ARROW, 413, "uncompressed body"),
                 ([ROW], {"Host": "elsewhere.example"}, 403, "loopback"),
             ]:
                 self.assertRegex(self.post(f"{url}/invocations", body, status, headers=headers).json()["error"], why)
@@ -214,7 +214,10 @@ class Serving(Case):
             # Half of the rows come after the change, however long that takes.
             while answered.count("m@2") < 250 and len(answered) < 20_000:
                 answer = self.post(f"{url}/invocations", body, headers=ARROW)
-                self.assertTrue(self.frame(answer) == self.right[answer.headers["sheaf-model"]], "not by one model")
+                self.assertTrue(
+                    self.frame(answer) == self.right[answer.headers["sheaf-model"]],
+                    "the response does not match a single model version",
+                )
                 answered.append(answer.headers["sheaf-model"])
 
         with self.served("m@busy --monitor on --monitor-every 1s") as url, ThreadPoolExecutor(6) as pool:

@@ -1,4 +1,4 @@
-"""The package as people use it: frames, jobs, models, questions, estimators, over a cluster of real processes."""
+"""End-to-end tests of the package on a cluster of real processes: frames, jobs, models, queries and estimators."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROWS = 400
 
 
 def orders() -> pd.DataFrame:
-    """Orders, of which the dear ones come back; some amounts are not known."""
+    """Returns orders of which the expensive ones tend to be returned. Some amounts are missing."""
     draw = np.random.default_rng(7)
     amount = draw.uniform(1, 100, ROWS).round(2)
     frame = pd.DataFrame(
@@ -44,7 +44,7 @@ def orders() -> pd.DataFrame:
 
 
 def returns(frame: object) -> sheaf.Job:
-    """A job over them whose query is more than the table."""
+    """Returns a job over the orders whose query filters rows and derives a column."""
     return sheaf.Job(
         {"name": "returns"},
         tables={"orders": frame},
@@ -58,7 +58,7 @@ def returns(frame: object) -> sheaf.Job:
 
 
 class Case(unittest.TestCase):
-    """A folder and a cluster for each class of tests."""
+    """Gives each test class a temporary directory and a cluster."""
 
     @classmethod
     def setUpClass(cls) -> None:
@@ -72,7 +72,7 @@ class Case(unittest.TestCase):
 
 
 class Jobs(Case):
-    def test_a_job_over_a_frame_is_the_one_that_production_runs(self) -> None:
+    def test_a_saved_job_trains_the_same_model_from_the_command_line(self) -> None:
         frame = orders()
         run = returns(frame).run()
         self.assertEqual(run.result.state, "succeeded")
@@ -87,7 +87,7 @@ class Jobs(Case):
         with self.assertRaisesRegex(AttributeError, "no key `auk`; available keys:"):
             _ = run.metrics.test.auk
 
-    def test_rows_come_before_models(self) -> None:
+    def test_rows_and_the_plan_can_be_previewed_without_training(self) -> None:
         job = returns(polars.from_pandas(orders()))
         prepared = job.prepared(limit=5)
         self.assertEqual(prepared.column_names, ["order_id", "log_amount", "items", "country", "returned"])
@@ -97,7 +97,7 @@ class Jobs(Case):
         self.assertIn("log_amount", str(plan))
         self.assertTrue(plan.details)
 
-    def test_settings_change_for_a_run_alone(self) -> None:
+    def test_overrides_apply_to_one_run(self) -> None:
         returns(orders()).save("changed.yaml")
         job = sheaf.Job("changed.yaml")
         weak, strong = (job.run({"train.l2": l2}).model.coefficients for l2 in (0.001, 100))
@@ -115,7 +115,7 @@ class Jobs(Case):
             job.run()
         self.assertFalse(broken.exception.result["limits"][0]["passed"])
 
-    def test_a_frame_that_none_can_read_is_refused(self) -> None:
+    def test_unreadable_frames_are_rejected(self) -> None:
         twice = pd.DataFrame([[1, 2]], columns=["a", "a"])
         with self.assertRaisesRegex(ValueError, "duplicate column names: 'a'"):
             sheaf.sql("SELECT * FROM t", t=twice)
@@ -133,21 +133,21 @@ class Models(Case):
         super().setUpClass()
         cls.model = returns(orders()).run().model
 
-    def test_a_frame_comes_back_with_its_index(self) -> None:
+    def test_predictions_keep_the_index_of_the_frame(self) -> None:
         rows = orders().sample(frac=1, random_state=3)
         scored = self.model.predict(rows.drop(columns="returned"))
         self.assertEqual(list(scored.columns), ["prediction", "probability"])
         self.assertTrue(scored.index.equals(rows.index))
-        # What the job's query leaves out has no prediction.
+        # Rows that the job's query filters out have no prediction.
         self.assertTrue((scored["probability"].isna() == (rows["items"] >= 8)).all())
         pq.write_table(pa.Table.from_pandas(rows, preserve_index=False), "rows.parquet")
         call(["predict", self.model.reference, "--table", "orders=rows.parquet", "--to", "scored", "--quiet"])
         filed = pq.read_table("scored").to_pandas().set_index("order_id")["probability"]
         kept = scored[rows["items"] < 8].set_axis(rows["order_id"][rows["items"] < 8])["probability"]
         self.assertEqual(len(filed), len(kept))
-        self.assertTrue((filed.sort_index().to_numpy() == kept.sort_index().to_numpy()).all(), "other bits")
+        self.assertTrue((filed.sort_index().to_numpy() == kept.sort_index().to_numpy()).all(), "predictions differ")
 
-    def test_frames_of_other_kinds(self) -> None:
+    def test_other_frame_types(self) -> None:
         rows = orders()
         expected = self.model.predict(rows)["probability"].to_numpy()
         frame = self.model.predict(polars.from_pandas(rows))
@@ -158,12 +158,12 @@ class Models(Case):
         self.assertEqual(self.model.predict(rows.head(0)).shape, (0, 2))
         whole = rows.assign(items=rows["items"].astype(float))
         self.assertTrue(np.array_equal(self.model.predict(whole)["probability"], expected, equal_nan=True))
-        with self.assertRaisesRegex(sheaf.SheafError, "holds 1.5; the model knows integers"):
+        with self.assertRaisesRegex(sheaf.SheafError, "contains 1.5; the model expects integers"):
             self.model.predict(whole.assign(items=1.5))
         with self.assertRaisesRegex(sheaf.InvalidJob, "column `items` not found"):
             self.model.predict(rows.drop(columns="items"))
 
-    def test_the_registry_knows_it(self) -> None:
+    def test_the_model_is_in_the_registry(self) -> None:
         self.assertIn(self.model.reference, [model.reference for model in sheaf.models()])
         self.assertEqual(sheaf.model("returns@latest").record["name"], "returns")
         self.assertIn("log_amount", self.model.coefficients)
@@ -187,7 +187,7 @@ class Questions(Case):
         self.assertEqual(found.details.rows, ROWS)
         self.assertIn("country", str(found))
 
-    def test_a_cluster_that_was_killed_is_followed_by_another(self) -> None:
+    def test_a_killed_cluster_is_replaced(self) -> None:
         sheaf.sql("SELECT 1 AS one FROM t", t={"a": [1]})
         process = _cluster.session()._process
         process.kill()
@@ -251,7 +251,7 @@ class FormerNames(unittest.TestCase):
 
 
 class Texts(unittest.TestCase):
-    def test_job_files_are_written_as_they_are_read(self) -> None:
+    def test_job_files_round_trip_through_yaml(self) -> None:
         odd = ["yes", "1.5", "a: b", "#", " a", "", "ä", "a\\b", '"', "-", "$x", "2026-01-01", "~", "null", "a\tb", "{"]
         document = {"name": "x", "lists": odd, "one": {text or "k": text for text in odd}, "n": [1, 2.5, None, True]}
         document["sql"] = "SELECT a,\n  b\n\nFROM t"
@@ -274,7 +274,7 @@ def _runs(pid: int) -> bool:
 
 
 def until(condition, what: str) -> None:
-    """Waits for something."""
+    """Waits up to a minute for a condition to become true."""
     began = time.monotonic()
     while not condition():
         if time.monotonic() - began > 60:

@@ -41,7 +41,7 @@ def documents(seed: int, rows: int, columns: int, topics: int, words: int = 50) 
 
 
 def as_frame(dense: np.ndarray) -> pd.DataFrame:
-    """Names the columns so that their alphabetical order, which decides ties and draws, is that of the array."""
+    """Names the columns so that their alphabetical order, which decides ties and sampling, is that of the array."""
     return pd.DataFrame(dense, columns=[f"x{at:03}" for at in range(dense.shape[1])])
 
 
@@ -105,7 +105,7 @@ class SameAsPeers(Case):
         theirs = ensemble.RandomForestClassifier(10, random_state=0).fit(rows, topic)
         self.assertGreater(ours.score(new, truth), theirs.score(new, truth) - 0.05)
         np.testing.assert_array_equal(pickle.loads(pickle.dumps(ours)).predict_proba(new), ours.predict_proba(new))
-        with self.assertRaisesRegex(sheaf.SheafError, "exports take only dense inputs"):
+        with self.assertRaisesRegex(sheaf.SheafError, "exports support only dense inputs"):
             ours.model_.export("forest.onnx")
         with self.assertRaisesRegex(sheaf.SheafError, "contributions are not available for trees over sparse"):
             ours.model_.predict(new, explain=True)

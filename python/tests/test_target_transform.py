@@ -72,7 +72,7 @@ class TargetTransform(ScoringCase):
         scored = pd.read_parquet(self.folder / "staged")
         np.testing.assert_allclose([stages[-1] for stages in scored["staged_prediction"]], scored["prediction"], 1e-12)
 
-    def test_unfit_targets_are_rejected(self):
+    def test_unsuitable_targets_are_rejected(self):
         ROWS.drop(columns="part").assign(y=ROWS["id"] % 2).to_parquet(self.folder / "zeros.parquet")
         for algorithm, message in [
             ("linear_regression", b"has the value 0, but `target_transform: log` needs values that are greater than 0"),

@@ -71,7 +71,7 @@ class TransformJobs(Case):
         for by, score in scores.items():
             steps = [{"select": {"columns": "*", "top": 1, "by": by}}]
             done = self.transform(by, rows, columns={"key": "id", "target": "bought"}, features=steps)
-            self.assertIn(f"leaves out {min(['shop', 'tier'], key=score)}", done.stderr.decode())
+            self.assertIn(f"dropped {min(['shop', 'tier'], key=score)}", done.stderr.decode())
 
     def test_target_encode_is_fitted_on_the_training_split(self):
         for target, roles, values in [
@@ -121,7 +121,7 @@ class TransformJobs(Case):
         done = self.transform("halves", rows, (1,), columns={"key": "id", "target": "label"}, split=split)
         self.assertIn("`label` has the value 2.5, but a stratified split needs class labels", done.stderr.decode())
 
-    def test_time_split_reports_the_first_time_of_each_segment(self):
+    def test_time_split_reports_the_first_time_of_each_split(self):
         days = pd.date_range("2025-02-03", periods=50, freq="D")
         for name, times in [("dates", days.date), ("times", days + pd.Timedelta(hours=9))]:
             rows = pd.DataFrame({"id": range(50), "at": times, "x": np.arange(50.0)})
@@ -129,7 +129,8 @@ class TransformJobs(Case):
             done = self.transform(name, rows, columns={"key": "id", "time": "at"}, split=split)
             segment, at = self.features(name).segment, pd.to_datetime(rows["at"])
             told = re.search(
-                r"rows before (\S+) train, validation begins at (\S+), test begins at (\S+)", done.stderr.decode()
+                r"training uses rows before (\S+), validation begins at (\S+), test begins at (\S+)",
+                done.stderr.decode(),
             )
             end, validation, test = (pd.Timestamp(text.rstrip("Z")) for text in told.groups())
             self.assertEqual(list(segment == "train"), list(at < end))
@@ -137,7 +138,7 @@ class TransformJobs(Case):
             self.assertEqual(at[segment == "validation"].min(), at[at >= validation].min())
             self.assertEqual(segment.value_counts().to_dict(), {"train": 34, "test": 7, "validation": 5, "gap": 4})
 
-    def test_text_only_jobs_count_their_segments(self):
+    def test_text_only_jobs_count_the_rows_of_each_split(self):
         rows, roles = self.rows[["shop", "tier"]], {"target": "tier"}
         self.transform("text", rows, columns=roles, split={"test": 0.2}, features=[{"one_hot": "shop"}])
         counted = self.ask("run text.yaml --workers 1")["rows"]
@@ -173,8 +174,8 @@ class TransformJobs(Case):
                     "train": regression,
                 },
             ),
-            ("`split` without `train`", {"split": {"test": 0.2}, "write": {"prepared": "unused"}}),
-            ("folds test what is trained", {"split": {"folds": 3}, "write": {"features": "unused"}}),
+            ("`split` has no effect without `train`", {"split": {"test": 0.2}, "write": {"prepared": "unused"}}),
+            ("`folds` requires a `train` section", {"split": {"folds": 3}, "write": {"features": "unused"}}),
         ]:
             with self.subTest(message):
                 self.write("rejected", tables={"rows": "plain.parquet"}, **sections)

@@ -1,4 +1,4 @@
-"""Searches beside scikit-learn over the same folds, and what becomes of their winners."""
+"""Hyperparameter searches compared with scikit-learn on the same folds, and the refitting of the best trial."""
 
 import pathlib
 import re
@@ -15,7 +15,7 @@ from test_sheaf import Case
 
 import sheaf
 
-# A measure that tells which of the forty branches a fold has, a bit each.
+# A custom metric that encodes which of the 40 branches are in a fold, one bit per branch.
 BRANCHES = {"branches": "sum(power(2.0, branch)) FILTER (WHERE id < 40)"}
 BY_BRANCH = {"by": "group", "column": "branch"}
 BOOSTED = {"algorithm": "gradient_boosting", "objective": "binary", "trees": 18, "max_leaves": 4}
@@ -54,7 +54,7 @@ class Searches(Case):
             self.assertTrue(len(board) == 9 and board["log_loss"].is_monotonic_increasing)
             self.assertEqual(found.model.record["parameters"]["l2"], board["train.l2"][0])
 
-    def test_folds_of_so_many_rows_that_a_part_of_them_leads_the_way(self):
+    def test_folds_large_enough_to_warm_start_from_a_subset(self):
         rows, tune = loans(45_000), {"folds": 3, "metric": "log_loss", "space": {"train.l2": [1e-7, 1e-4, 0.01, 1]}}
         found = run(rows=rows, split=BY_BRANCH, tune=tune, evaluate={"metrics": [BRANCHES]})
         for trial in found.result.tune.trials:
@@ -82,7 +82,7 @@ class Searches(Case):
             ]
             assert_allclose(trial["metrics"]["mae"]["values"], theirs, atol=1e-6, rtol=0)
 
-    def test_with_folds_the_threshold_is_that_of_all_predictions_out_of_fold(self):
+    def test_with_folds_the_threshold_is_chosen_on_out_of_fold_predictions(self):
         evaluate = {"metrics": [BRANCHES], "threshold": {"recall": 0.9}}
         found = run(split=BY_BRANCH, tune={"folds": 3, "space": {"train.l2": [0.01, 1]}}, evaluate=evaluate)
         best = found.result.tune.trials[0]
@@ -94,7 +94,7 @@ class Searches(Case):
         chosen = metrics.precision_score(scored["bad"], scored["p"] >= found.result.decision.threshold)
         assert_allclose([chosen, found.result.decision.precision], precision[recall >= 0.9].max())
 
-    def test_the_winner_and_any_other_trial_train_on_validation_rows_too(self):
+    def test_published_trials_are_refitted_on_training_and_validation_rows(self):
         search = job(tune={"metric": "log_loss", "space": {"train.l2": [3, 0.001]}})
         found, test = search.run(quiet=True), part("test")
         alone, both = search.run({"tune.refit": False}, quiet=True), ROWS[ROWS["part"] != "test"]
@@ -121,7 +121,7 @@ class Searches(Case):
                 )
 
     def test_a_target_cannot_leak_through_the_features_of_another_fold(self):
-        # Nothing tells the target; a shop has three rows, and so its mean tells much of each of them.
+        # No feature predicts the target, but a shop has only three rows, so its target mean would leak their labels.
         rows = pd.DataFrame({"id": ROWS["id"], "shop": (ROWS["id"] // 3).astype(str), "bad": ROWS["bad"]})
         found = sheaf.Job(
             tables={"rows": rows},
@@ -135,7 +135,7 @@ class Searches(Case):
         self.assertNotIn(0.5, areas, "a constant model would show no leak")
         assert_allclose(areas, 0.5, atol=0.07)
 
-    def test_the_sections_in_the_manual_run(self):
+    def test_the_examples_in_the_guides_run(self):
         docs = pathlib.Path(__file__).resolve().parents[2] / "docs/guides"
         pages = [(docs / page).read_text() for page in ("tuning.md", "evaluation.md")]
         ROWS[[*X, "bad", "sex", "region"]].assign(shop=ROWS["branch"].astype(str)).to_parquet("rows.parquet")
@@ -144,22 +144,22 @@ class Searches(Case):
         pathlib.Path("manual.yaml").write_text(head + "".join(sections))
         found = sheaf.Job("manual.yaml").run(quiet=True)
         self.assertEqual(len(found.leaderboard), 12)
-        self.assertLess(found.result.decision.threshold, 0.3, "a miss costs eight times as much as an alarm")
+        self.assertLess(found.result.decision.threshold, 0.3, "a false negative costs eight false positives")
 
     def test_halving_gives_more_trees_to_fewer_trials(self):
         found = run(train=BOOSTED, tune={"search": "halving", "trials": 10, "space": {"train.eta": {"log": [0.01, 1]}}})
         trials = [(trial["state"], *trial["iterations"]) for trial in found.result.tune.trials]
         self.assertEqual(trials, 2 * [("done", 18)] + 2 * [("stopped", 6)] + 6 * [("stopped", 2)])
 
-    def test_a_trial_that_fails_ends_no_search_unless_all_do(self):
+    def test_a_search_fails_only_if_all_trials_fail(self):
         rows = ROWS.assign(debt=ROWS["debt"].where(ROWS["id"] > 50))
         found = run(rows=rows, train=[{"algorithm": "logistic_regression"}, BOOSTED])
         self.assertEqual(found.leaderboard["state"].to_pylist(), ["done", "failed"])
         self.assertIn("1 of 2 trials failed; trial 1: train: feature `debt`", " ".join(found.result.warnings))
-        with self.assertRaisesRegex(sheaf.SheafError, "none of 2 trials.*add an impute step"):
+        with self.assertRaisesRegex(sheaf.SheafError, "none of the 2 trials.*add an impute step"):
             run(rows=rows, tune={"space": {"train.l2": [1, 2]}})
 
-    def test_a_budget_in_time_is_outside_the_promise(self):
+    def test_a_search_with_a_time_budget_is_not_reproducible(self):
         found = run(tune={"trials": 2000, "budget": "1s", "space": {"train.l2": {"log": [1e-6, 1]}}}).result
         self.assertEqual((found.tune.reproducible, found.tune.out_of_time), (False, True))
-        self.assertIn("budget in time", " ".join(found.warnings))
+        self.assertIn("has a time budget", " ".join(found.warnings))

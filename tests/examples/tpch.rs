@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use serde_json::{Value, json};
-use sheaf_tests::queries::{Answer, Plain, Settings, disagreements, specified, statements, tables};
+use sheaf_tests::queries::{DataFusionSettings, ResultSet, StockDataFusion, find_mismatches, statements, tables, tpch_answers};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -24,11 +24,13 @@ fn main() -> ExitCode {
     match arguments[..] {
         ["generate", scale, folder] => tables::write(Path::new(folder), scale.parse().expect("SCALE must be a number")),
         ["statements", folder] => write_statements(Path::new(folder)),
-        ["time", folder, sql] => println!("{}", json!({ "queries": [timed(&open(folder, 2), "statement", sql)] })),
-        ["specified", folder, ref names @ ..] => return judge(&open(folder, 2), names),
-        ["run", folder] => run(&open(folder, 2)),
-        ["run", folder, partitions] => run(&open(folder, partitions.parse().expect("PARTITIONS must be a number"))),
-        ["check", folder, answers] => return check(Path::new(folder), Path::new(answers)),
+        ["time", folder, sql] => println!("{}", json!({ "queries": [time_query(&open_reference(folder, 2), "statement", sql)] })),
+        ["specified", folder, ref names @ ..] => return check_against_specification(&open_reference(folder, 2), names),
+        ["run", folder] => run_all_queries(&open_reference(folder, 2)),
+        ["run", folder, partitions] => {
+            run_all_queries(&open_reference(folder, partitions.parse().expect("PARTITIONS must be a number")))
+        }
+        ["check", folder, answers] => return check_results(Path::new(folder), Path::new(answers)),
         _ => {
             eprintln!("usage: tpch generate SCALE FOLDER | statements FOLDER | run FOLDER [PARTITIONS] | time FOLDER STATEMENT");
             eprintln!("       tpch check FOLDER ANSWERS | specified FOLDER");
@@ -40,24 +42,24 @@ fn main() -> ExitCode {
 
 fn write_statements(folder: &Path) {
     std::fs::create_dir_all(folder).unwrap();
-    for statement in statements::standard() {
+    for statement in statements::tpch_queries() {
         std::fs::write(folder.join(format!("{}.sql", statement.name)), statement.sql).unwrap();
     }
 }
 
-fn open(folder: &str, partitions: usize) -> Plain {
-    Plain::open(Path::new(folder), Settings { partitions, ..Settings::default() })
+fn open_reference(folder: &str, partitions: usize) -> StockDataFusion {
+    StockDataFusion::open(Path::new(folder), DataFusionSettings { partitions, ..DataFusionSettings::default() })
 }
 
-fn run(plain: &Plain) {
-    let queries: Vec<Value> = statements::standard().iter().map(|s| timed(plain, &s.name, &s.sql)).collect();
+fn run_all_queries(reference: &StockDataFusion) {
+    let queries: Vec<Value> = statements::tpch_queries().iter().map(|s| time_query(reference, &s.name, &s.sql)).collect();
     println!("{}", json!({ "queries": queries }));
 }
 
 /// Runs a query and returns its name, wall-clock time, CPU time and row count as JSON.
-fn timed(plain: &Plain, name: &str, sql: &str) -> Value {
+fn time_query(reference: &StockDataFusion, name: &str, sql: &str) -> Value {
     let (began, cpu) = (Instant::now(), cpu_seconds());
-    let rows = plain.rows(sql).unwrap_or_else(|e| panic!("{name}: {e}"));
+    let rows = reference.collect_batches(sql).unwrap_or_else(|e| panic!("{name}: {e}"));
     json!({
         "name": name,
         "wall_s": began.elapsed().as_secs_f64(),
@@ -75,24 +77,24 @@ fn cpu_seconds() -> f64 {
 }
 
 /// Compares the result files in `answers` with DataFusion's results over the tables in `folder`.
-fn check(folder: &Path, answers: &Path) -> ExitCode {
-    let plain = Plain::open(folder, Settings::default());
-    let read = |name: &str| Answer::read_parquet(&answers.join(format!("{name}.parquet")));
-    report(disagreements(&statements::standard(), |s| plain.answer(&s.sql), |s| read(&s.name)))
+fn check_results(folder: &Path, answers: &Path) -> ExitCode {
+    let reference = StockDataFusion::open(folder, DataFusionSettings::default());
+    let read = |name: &str| ResultSet::read_parquet(&answers.join(format!("{name}.parquet")));
+    report_failures(find_mismatches(&statements::tpch_queries(), |s| reference.run_query(&s.sql), |s| read(&s.name)))
 }
 
 /// Compares DataFusion's results with those in the TPC-H specification. If `names` is empty, all queries are checked.
-fn judge(plain: &Plain, names: &[&str]) -> ExitCode {
+fn check_against_specification(reference: &StockDataFusion, names: &[&str]) -> ExitCode {
     let judge = |(at, name, sql): (usize, String, String)| {
-        let judged = plain.answer(&sql).and_then(|answer| specified::compare(at, &answer));
-        judged.err().map(|why| format!("{name}: {why}"))
+        let comparison = reference.run_query(&sql).and_then(|answer| tpch_answers::compare(at, &answer));
+        comparison.err().map(|why| format!("{name}: {why}"))
     };
-    let numbered = statements::standard().into_iter().zip(1..).map(|(s, number)| (number, s.name, s.sql));
+    let numbered = statements::tpch_queries().into_iter().zip(1..).map(|(s, number)| (number, s.name, s.sql));
     let wanted = |name: &str| names.is_empty() || names.contains(&name);
-    report(numbered.filter(|(_, name, _)| wanted(name)).filter_map(judge).collect())
+    report_failures(numbered.filter(|(_, name, _)| wanted(name)).filter_map(judge).collect())
 }
 
-fn report(failures: Vec<String>) -> ExitCode {
+fn report_failures(failures: Vec<String>) -> ExitCode {
     failures.iter().for_each(|failure| eprintln!("{failure}"));
     println!("{} results differ", failures.len());
     if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

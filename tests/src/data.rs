@@ -15,7 +15,8 @@ pub const FEATURES: &str = "  - impute: {columns: age, strategy: mean}
 ";
 
 /// Additional nonlinear features, which make training take more steps.
-pub const CURVES: &str = "  - sql: {log_amount: ln(1 + amount), square: amount * amount / 1000, inverse: 10 / (1 + amount)}\n";
+pub const NONLINEAR_FEATURES: &str =
+    "  - sql: {log_amount: ln(1 + amount), square: amount * amount / 1000, inverse: 10 / (1 + amount)}\n";
 
 /// Returns a job file that trains a logistic regression on `data/` with the given feature steps and learner parameters,
 /// and publishes the model as `name`.
@@ -36,15 +37,15 @@ publish: {{model: {name}}}
 }
 
 /// Generates the rows of the test table, whose columns are `id, amount, age, city, flag, label, price, part`.
-pub struct Rows {
+pub struct TestRowGenerator {
     state: u64,
-    next: i64,
+    next_id: i64,
 }
 
-impl Rows {
+impl TestRowGenerator {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
-        Self { state: seed.wrapping_mul(2).wrapping_add(1), next: 0 }
+        Self { state: seed.wrapping_mul(2).wrapping_add(1), next_id: 0 }
     }
 
     /// Returns the next random number in [0, 1), using Knuth's MMIX generator.
@@ -55,16 +56,16 @@ impl Rows {
 
     /// Generates the next `count` rows.
     pub fn batch(&mut self, count: usize) -> RecordBatch {
-        let mut columns = Columns::default();
+        let mut columns = ColumnBuffers::default();
         for _ in 0..count {
-            self.row(&mut columns);
+            self.append_row(&mut columns);
         }
-        columns.batch()
+        columns.into_batch()
     }
 
-    fn row(&mut self, columns: &mut Columns) {
-        let id = self.next;
-        self.next += 1;
+    fn append_row(&mut self, columns: &mut ColumnBuffers) {
+        let id = self.next_id;
+        self.next_id += 1;
         let amount = (1.0 + 9.0 * self.uniform()) * (1.0 + 99.0 * self.uniform() * self.uniform());
         let age = (self.uniform() > 0.05).then(|| (18.0 + 60.0 * self.uniform()).floor());
         let city = ["bern", "köln", "lima", "oslo", "perth"][(self.uniform() * self.uniform() * 5.0) as usize];
@@ -91,7 +92,7 @@ impl Rows {
 }
 
 #[derive(Default)]
-struct Columns {
+struct ColumnBuffers {
     id: Vec<i64>,
     amount: Vec<f64>,
     age: Vec<Option<f64>>,
@@ -102,8 +103,8 @@ struct Columns {
     part: Vec<&'static str>,
 }
 
-impl Columns {
-    fn batch(self) -> RecordBatch {
+impl ColumnBuffers {
+    fn into_batch(self) -> RecordBatch {
         let columns: Vec<(&str, ArrayRef)> = vec![
             ("id", Arc::new(Int64Array::from(self.id))),
             ("amount", Arc::new(Float64Array::from(self.amount))),
@@ -123,21 +124,21 @@ pub fn write_table(path: &Path, batch: &RecordBatch, groups: &[usize]) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1 << 30)).build();
     let mut writer = ArrowWriter::try_new(File::create(path).unwrap(), batch.schema(), Some(properties)).unwrap();
-    let mut at = 0;
+    let mut offset = 0;
     for (index, rows) in groups.iter().enumerate() {
-        let rows = if index + 1 == groups.len() { batch.num_rows() - at } else { (*rows).min(batch.num_rows() - at) };
+        let rows = if index + 1 == groups.len() { batch.num_rows() - offset } else { (*rows).min(batch.num_rows() - offset) };
         if rows > 0 {
-            writer.write(&batch.slice(at, rows)).unwrap();
+            writer.write(&batch.slice(offset, rows)).unwrap();
             writer.flush().unwrap();
         }
-        at += rows;
+        offset += rows;
     }
     writer.close().unwrap();
 }
 
 /// Writes the test table as seven Parquet files with uneven row groups. One of the files has a single row.
 pub fn write_parts(folder: &Path, seed: u64, rows: usize) {
-    let mut source = Rows::new(seed);
+    let mut source = TestRowGenerator::new(seed);
     let sizes = [rows / 3, 1, rows / 7, rows / 5, rows / 11, rows / 13];
     let last = rows - sizes.iter().sum::<usize>();
     for (index, size) in sizes.into_iter().chain([last]).enumerate() {

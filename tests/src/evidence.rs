@@ -9,9 +9,9 @@ use serde_json::Value;
 
 /// One line of a process's JSON log.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Entry(Value);
+pub struct ProcessLogEntry(Value);
 
-impl Entry {
+impl ProcessLogEntry {
     /// Returns a field, whether it is at the top level or nested under `fields`.
     pub fn get(&self, name: &str) -> &Value {
         match &self.0[name] {
@@ -41,16 +41,16 @@ impl Entry {
 }
 
 /// Parses the JSON lines of a log. Other lines, such as panic messages, are skipped.
-pub fn entries(log: &str) -> Vec<Entry> {
-    log.lines().filter_map(|line| serde_json::from_str(line).ok().map(Entry)).collect()
+pub fn parse_log(log: &str) -> Vec<ProcessLogEntry> {
+    log.lines().filter_map(|line| serde_json::from_str(line).ok().map(ProcessLogEntry)).collect()
 }
 
 /// A scheduling event that the coordinator logged for a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Incident {
+pub struct LoggedSchedulingEvent {
     /// The kind of event, such as `lost`, `joining`, `moved`, `doubled` (speculative execution), `paced` (share
     /// adjusted to the worker's throughput), `retried`, `suspected` or `leaving`.
-    pub what: String,
+    pub kind: String,
     /// The phase of the job.
     pub phase: String,
     /// The step that was in progress.
@@ -63,36 +63,36 @@ pub struct Incident {
     pub text: String,
 }
 
-impl Incident {
+impl LoggedSchedulingEvent {
     /// Returns whether the event affected assigned shards during a training step.
-    pub fn hit_training(&self) -> bool {
+    pub fn affected_training(&self) -> bool {
         self.phase == "train" && self.step.is_some() && !self.shards.is_empty()
     }
 
     /// Returns the number of affected shards.
-    pub fn count(&self) -> usize {
+    pub fn shard_count(&self) -> usize {
         self.shards.iter().map(ExactSizeIterator::len).sum()
     }
 }
 
 /// Returns all scheduling events of a job, in log order.
-pub fn incidents(log: &str, job: &str) -> Vec<Incident> {
-    entries(log).iter().filter(|entry| entry.text("job") == job && !entry.text("what").is_empty()).map(incident).collect()
+pub fn scheduling_events(log: &str, job: &str) -> Vec<LoggedSchedulingEvent> {
+    parse_log(log).iter().filter(|entry| entry.text("job") == job && !entry.text("what").is_empty()).map(parse_event).collect()
 }
 
-fn incident(entry: &Entry) -> Incident {
-    Incident {
-        what: entry.text("what"),
+fn parse_event(entry: &ProcessLogEntry) -> LoggedSchedulingEvent {
+    LoggedSchedulingEvent {
+        kind: entry.text("what"),
         phase: entry.text("phase"),
         step: entry.number("step"),
         worker: entry.number("worker"),
-        shards: ranges(&entry.text("shards")),
+        shards: parse_ranges(&entry.text("shards")),
         text: entry.message(),
     }
 }
 
 /// Parses a list of ranges such as `4..9,12..13`.
-fn ranges(text: &str) -> Vec<Range<u32>> {
+fn parse_ranges(text: &str) -> Vec<Range<u32>> {
     let range = |part: &str| {
         let (start, end) = part.split_once("..")?;
         Some(start.parse().ok()?..end.parse().ok()?)
@@ -102,27 +102,31 @@ fn ranges(text: &str) -> Vec<Range<u32>> {
 
 /// Returns the worker IDs that the coordinator has assigned to a process, oldest first. A process gets a new ID
 /// whenever it rejoins.
-pub fn numbers_of(log: &str, pid: u32) -> Vec<u64> {
-    let joined = |entry: &Entry| entry.message() == "worker joined" && entry.number("pid") == Some(u64::from(pid));
-    entries(log).iter().filter(|entry| joined(entry)).filter_map(|entry| entry.number("worker")).collect()
+pub fn worker_ids_of_process(log: &str, pid: u32) -> Vec<u64> {
+    let joined = |entry: &ProcessLogEntry| entry.message() == "worker joined" && entry.number("pid") == Some(u64::from(pid));
+    parse_log(log).iter().filter(|entry| joined(entry)).filter_map(|entry| entry.number("worker")).collect()
 }
 
 /// Returns whether the coordinator has logged a worker as lost or disconnected.
-pub fn is_gone(log: &str, number: u64) -> bool {
-    let gone = ["worker lost", "worker disconnected"];
-    entries(log).iter().any(|entry| gone.contains(&entry.message().as_str()) && entry.number("worker") == Some(number))
+pub fn is_worker_lost(log: &str, worker_id: u64) -> bool {
+    let loss_messages = ["worker lost", "worker disconnected"];
+    parse_log(log)
+        .iter()
+        .any(|entry| loss_messages.contains(&entry.message().as_str()) && entry.number("worker") == Some(worker_id))
 }
 
 /// Returns the event in which a process was lost while it had unfinished shards of a training step, if there is one.
-pub fn lost_busy(log: &str, job: &str, pid: u32) -> Option<Incident> {
-    let numbers = numbers_of(log, pid);
-    let about = |incident: &Incident| incident.worker.is_some_and(|worker| numbers.contains(&worker));
-    incidents(log, job).into_iter().find(|incident| incident.what == "lost" && about(incident) && incident.hit_training())
+pub fn find_loss_during_training(log: &str, job: &str, pid: u32) -> Option<LoggedSchedulingEvent> {
+    let worker_ids = worker_ids_of_process(log, pid);
+    let concerns_process = |event: &LoggedSchedulingEvent| event.worker.is_some_and(|worker| worker_ids.contains(&worker));
+    scheduling_events(log, job)
+        .into_iter()
+        .find(|event| event.kind == "lost" && concerns_process(event) && event.affected_training())
 }
 
 /// Returns the scheduling events of one kind for a job.
-pub fn of_kind(log: &str, job: &str, what: &str) -> Vec<Incident> {
-    incidents(log, job).into_iter().filter(|incident| incident.what == what).collect()
+pub fn events_of_kind(log: &str, job: &str, what: &str) -> Vec<LoggedSchedulingEvent> {
+    scheduling_events(log, job).into_iter().filter(|event| event.kind == what).collect()
 }
 
 #[cfg(test)]
@@ -136,13 +140,13 @@ mod tests {
 "#;
 
     #[test]
-    fn a_loss_in_training_is_found_and_another_is_not() {
-        let lost = lost_busy(LOG, "J", 77).unwrap();
-        assert_eq!((lost.step, lost.count(), lost.shards), (Some(12), 6, vec![4..9, 12..13]));
-        assert_eq!(lost_busy(LOG, "J", 78), None);
-        assert_eq!(lost_busy(LOG, "K", 77), None);
-        let all = of_kind(LOG, "J", "lost");
+    fn only_losses_during_training_are_found() {
+        let lost = find_loss_during_training(LOG, "J", 77).unwrap();
+        assert_eq!((lost.step, lost.shard_count(), lost.shards), (Some(12), 6, vec![4..9, 12..13]));
+        assert_eq!(find_loss_during_training(LOG, "J", 78), None);
+        assert_eq!(find_loss_during_training(LOG, "K", 77), None);
+        let all = events_of_kind(LOG, "J", "lost");
         assert_eq!(all.len(), 2);
-        assert!(!all[1].hit_training());
+        assert!(!all[1].affected_training());
     }
 }

@@ -11,14 +11,14 @@
 //! | `fuzz` | Mutation fuzzing of parsers |
 #![expect(clippy::unwrap_used, reason = "test support: failures are reported by panicking")]
 
-pub mod buckets;
 pub mod chaos;
 pub mod cluster;
 pub mod data;
+pub mod doc_commands;
 pub mod evidence;
 pub mod fuzz;
 pub mod matrix;
-pub mod pages;
+pub mod mock_s3;
 pub mod process;
 pub mod python;
 pub mod queries;
@@ -27,8 +27,8 @@ pub mod shapes;
 pub mod shop;
 pub mod simulation;
 
-pub use buckets::{Buckets, Manner};
-pub use cluster::{Cluster, Job, Launch, Setup};
-pub use data::{CURVES, FEATURES, Rows, job_text, write_parts, write_table};
-pub use process::{Outcome, Sheaf};
-pub use shapes::Shape;
+pub use cluster::{ClusterOptions, FollowedJob, TestCluster, WorkerLaunchOptions};
+pub use data::{FEATURES, NONLINEAR_FEATURES, TestRowGenerator, job_text, write_parts, write_table};
+pub use mock_s3::{MockS3Server, S3Behavior};
+pub use process::{ProcessOutput, SheafRunner};
+pub use shapes::ClusterShape;

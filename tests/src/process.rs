@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// The interval at which conditions are polled.
-pub const LOOK: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the binary under test in its own temporary working directory.
-pub struct Sheaf {
+pub struct SheafRunner {
     program: PathBuf,
     folder: tempfile::TempDir,
 }
 
 /// The exit code and output of a finished process.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct ProcessOutput {
     /// Exit code.
     pub code: i32,
     /// Standard output.
@@ -25,10 +25,10 @@ pub struct Outcome {
     /// Standard error.
     pub stderr: String,
     /// The time from start to exit.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
-impl Outcome {
+impl ProcessOutput {
     /// Parses standard output as one JSON value.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("standard output is not one JSON object: {e}\n{self:?}"))
@@ -47,7 +47,7 @@ impl Outcome {
     }
 }
 
-impl Sheaf {
+impl SheafRunner {
     /// Creates a runner with a fresh directory. `program` is usually `env!("CARGO_BIN_EXE_sheaf-under-test")`.
     pub fn new(program: &str) -> Self {
         Self { program: PathBuf::from(program), folder: tempfile::tempdir().unwrap() }
@@ -77,15 +77,15 @@ impl Sheaf {
     }
 
     /// Runs a command and waits for it to exit. Panics if it takes more than two minutes.
-    pub fn run(&self, arguments: &[&str]) -> Outcome {
-        finish(self.command(arguments))
+    pub fn run(&self, arguments: &[&str]) -> ProcessOutput {
+        run_to_completion(self.command(arguments))
     }
 
     /// Runs `sheaf run FILE` and asserts that it succeeds. Standard output holds the result as JSON.
     #[track_caller]
-    pub fn run_job(&self, file: &str, store: &str, more: &[&str]) -> Outcome {
+    pub fn run_job(&self, file: &str, store: &str, extra_arguments: &[&str]) -> ProcessOutput {
         let mut arguments = vec!["run", file, "--store", store, "-o", "json", "--quiet"];
-        arguments.extend(more);
+        arguments.extend(extra_arguments);
         self.run(&arguments).succeeded()
     }
 
@@ -96,14 +96,14 @@ impl Sheaf {
 }
 
 /// Runs a command and waits for it to exit.
-pub fn finish(mut command: Command) -> Outcome {
+pub fn run_to_completion(mut command: Command) -> ProcessOutput {
     let began = Instant::now();
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    collect(child, began)
+    wait_for_output(child, began)
 }
 
 /// Waits for a child to exit and collects its output. Kills it and panics after two minutes.
-pub fn collect(child: Child, began: Instant) -> Outcome {
+pub fn wait_for_output(child: Child, began: Instant) -> ProcessOutput {
     let pid = child.id();
     let (done, waiting) = std::sync::mpsc::channel();
     let waiter = std::thread::spawn(move || {
@@ -117,35 +117,35 @@ pub fn collect(child: Child, began: Instant) -> Outcome {
         panic!("the process timed out and was killed after two minutes");
     }
     let output = waiter.join().unwrap();
-    Outcome {
+    ProcessOutput {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        took: began.elapsed(),
+        elapsed: began.elapsed(),
     }
 }
 
 /// Polls a condition every 10 ms until it holds, and panics after a minute.
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(description: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "timed out after a minute waiting for {what}");
-        std::thread::sleep(LOOK);
+        assert!(began.elapsed() < Duration::from_secs(60), "timed out after a minute waiting for {description}");
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Returns whether a process is running. A zombie process is not.
-pub fn alive(pid: u32) -> bool {
+pub fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().unwrap_or_default().trim_start().chars().next();
     state.is_some_and(|state| state != 'Z')
 }
 
 /// Returns the names of the SIMD instruction sets that this machine supports.
-pub fn kernel_levels() -> Vec<String> {
-    sheaf_learn::kernels::Level::available().into_iter().map(|level| level.name().to_owned()).collect()
+pub fn available_instruction_sets() -> Vec<String> {
+    sheaf_learn::kernels::SimdLevel::available().into_iter().map(|level| level.name().to_owned()).collect()
 }

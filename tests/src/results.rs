@@ -9,7 +9,7 @@ use arrow::compute::concat_batches;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 /// Returns the Parquet files in a directory, sorted by name.
-pub fn parts(folder: &Path) -> Vec<PathBuf> {
+pub fn list_parquet_files(folder: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().path());
     let mut files: Vec<_> = files.filter(|p| p.extension().is_some_and(|e| e == "parquet")).collect();
     files.sort();
@@ -17,24 +17,24 @@ pub fn parts(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the content of each Parquet file in a directory, by file name.
-pub fn bytes(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+pub fn read_file_bytes(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let name = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().into_owned();
-    parts(folder).iter().map(|path| (name(path), std::fs::read(path).unwrap())).collect()
+    list_parquet_files(folder).iter().map(|path| (name(path), std::fs::read(path).unwrap())).collect()
 }
 
 /// Reads all record batches of a directory, in file name order.
-pub fn batches(folder: &Path) -> Vec<RecordBatch> {
+pub fn read_batches(folder: &Path) -> Vec<RecordBatch> {
     let read = |path| ParquetRecordBatchReaderBuilder::try_new(File::open(path).unwrap()).unwrap().build().unwrap();
-    parts(folder).into_iter().flat_map(read).map(Result::unwrap).collect()
+    list_parquet_files(folder).into_iter().flat_map(read).map(Result::unwrap).collect()
 }
 
 /// Reads all rows of a directory into one record batch.
-pub fn rows(folder: &Path) -> RecordBatch {
-    let batches = batches(folder);
+pub fn read_rows(folder: &Path) -> RecordBatch {
+    let batches = read_batches(folder);
     concat_batches(&batches[0].schema(), &batches).unwrap()
 }
 
 /// Returns the column names of a record batch.
-pub fn names(batch: &RecordBatch) -> Vec<String> {
+pub fn column_names(batch: &RecordBatch) -> Vec<String> {
     batch.schema().fields().iter().map(|f| f.name().clone()).collect()
 }

@@ -4,17 +4,17 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-use crate::cluster::{Cluster, Setup};
-use crate::process::{Outcome, Sheaf};
+use crate::cluster::{ClusterOptions, TestCluster};
+use crate::process::{ProcessOutput, SheafRunner};
 
 /// A memory size at which queries use sort-merge joins and shuffle rows in small batches.
-const LITTLE: &str = "64MiB";
+const SMALL_MEMORY: &str = "64MiB";
 /// A memory size at which queries use hash joins with up to eight threads.
-const AMPLE: &str = "4GiB";
+const LARGE_MEMORY: &str = "4GiB";
 
 /// The size of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Shape {
+pub struct ClusterShape {
     /// The number of workers.
     pub workers: usize,
     /// The number of threads per worker.
@@ -23,41 +23,41 @@ pub struct Shape {
     pub memory: String,
 }
 
-impl Shape {
+impl ClusterShape {
     /// Returns shapes with 1, 2, 3 and 5 workers. Threads and memory vary too, so that four runs cover every value of
     /// interest.
     pub fn all() -> [Self; 4] {
-        [(1, 8, AMPLE), (2, 1, LITTLE), (3, 2, AMPLE), (5, 1, AMPLE)].map(Self::of)
+        [(1, 8, LARGE_MEMORY), (2, 1, SMALL_MEMORY), (3, 2, LARGE_MEMORY), (5, 1, LARGE_MEMORY)].map(Self::from_tuple)
     }
 
     /// Returns two shapes, with one and three workers, that also differ in threads and memory.
-    pub fn two() -> [Self; 2] {
-        [(1, 2, LITTLE), (3, 1, AMPLE)].map(Self::of)
+    pub fn contrasting_pair() -> [Self; 2] {
+        [(1, 2, SMALL_MEMORY), (3, 1, LARGE_MEMORY)].map(Self::from_tuple)
     }
 
     /// Returns every combination of the given worker counts, thread counts and memory sizes.
-    pub fn each(workers: &[usize], threads: &[u32], memory: &[String]) -> Vec<Self> {
+    pub fn combinations(workers: &[usize], threads: &[u32], memory: &[String]) -> Vec<Self> {
         let mut shapes = Vec::new();
         for memory in memory {
             for &threads in threads {
-                shapes.extend(workers.iter().map(|&workers| Self::of((workers, threads, memory))));
+                shapes.extend(workers.iter().map(|&workers| Self::from_tuple((workers, threads, memory))));
             }
         }
         shapes
     }
 
-    fn of((workers, threads, memory): (usize, u32, &str)) -> Self {
+    fn from_tuple((workers, threads, memory): (usize, u32, &str)) -> Self {
         Self { workers, threads, memory: memory.to_owned() }
     }
 
     /// Starts a standalone cluster of this shape.
-    pub fn start_cluster(&self, program: &Path) -> Cluster {
+    pub fn start_cluster(&self, program: &Path) -> TestCluster {
         let Self { workers, threads, memory } = self.clone();
-        Cluster::start(program, Setup { workers, threads, memory, ..Setup::default() })
+        TestCluster::start(program, ClusterOptions { workers, threads, memory, ..ClusterOptions::default() })
     }
 
     /// Runs a command that starts an embedded cluster, with the flags for this shape.
-    pub fn run(&self, sheaf: &Sheaf, arguments: &[&str]) -> Outcome {
+    pub fn run(&self, sheaf: &SheafRunner, arguments: &[&str]) -> ProcessOutput {
         let (workers, threads) = (self.workers.to_string(), self.threads.to_string());
         let shape = ["--workers", &workers, "--threads", &threads, "--memory", &self.memory];
         sheaf.run(&[arguments, &shape].concat())
@@ -65,19 +65,19 @@ impl Shape {
 
     /// Runs `sheaf run FILE` with this shape and asserts that it succeeds.
     #[track_caller]
-    pub fn run_job(&self, sheaf: &Sheaf, file: &str, store: &str, more: &[&str]) -> Outcome {
+    pub fn run_job(&self, sheaf: &SheafRunner, file: &str, store: &str, extra_arguments: &[&str]) -> ProcessOutput {
         let run = ["run", file, "--store", store, "-o", "json", "--quiet"];
-        self.run(sheaf, &[&run, more].concat()).succeeded()
+        self.run(sheaf, &[&run, extra_arguments].concat()).succeeded()
     }
 }
 
-impl fmt::Display for Shape {
+impl fmt::Display for ClusterShape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--workers {} --threads {} --memory {}", self.workers, self.threads, self.memory)
     }
 }
 
-impl FromStr for Shape {
+impl FromStr for ClusterShape {
     type Err = String;
 
     /// Parses the flags that [`fmt::Display`] prints.
@@ -85,6 +85,6 @@ impl FromStr for Shape {
         let invalid = || format!("invalid cluster shape `{text}`: expected `--workers N --threads N --memory SIZE`");
         let words: Vec<&str> = text.split_whitespace().collect();
         let ["--workers", workers, "--threads", threads, "--memory", memory] = words[..] else { return Err(invalid()) };
-        Ok(Self::of((workers.parse().map_err(|_| invalid())?, threads.parse().map_err(|_| invalid())?, memory)))
+        Ok(Self::from_tuple((workers.parse().map_err(|_| invalid())?, threads.parse().map_err(|_| invalid())?, memory)))
     }
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
 
-use crate::{Rows, write_table};
+use crate::{TestRowGenerator, write_table};
 
 /// The table sizes of the shop dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shop {
+pub struct ShopDataset {
     /// The number of rows in `customers`.
     pub customers: usize,
     /// The number of rows in `orders`.
@@ -22,7 +22,7 @@ pub struct Shop {
     pub events: usize,
 }
 
-impl Default for Shop {
+impl Default for ShopDataset {
     fn default() -> Self {
         Self { customers: 300, orders: 4000, events: 6000 }
     }
@@ -33,13 +33,13 @@ const START_US: i64 = 19_723 * 86_400_000_000;
 /// The time between consecutive rows of `orders` and `events`, in microseconds.
 const STEP_US: i64 = 97_000_003;
 
-impl Shop {
+impl ShopDataset {
     /// Writes the three tables under a directory, each as several files with uneven row groups.
     pub fn write(&self, folder: &Path) {
-        let mut rows = Rows::new(17);
-        put(folder, "customers", &customers(&mut rows, self.customers));
-        put(folder, "orders", &orders(&mut rows, self.orders, self.customers));
-        put(folder, "events", &events(&mut rows, self.events, self.customers));
+        let mut rows = TestRowGenerator::new(17);
+        write_in_three_files(folder, "customers", &generate_customers(&mut rows, self.customers));
+        write_in_three_files(folder, "orders", &generate_orders(&mut rows, self.orders, self.customers));
+        write_in_three_files(folder, "events", &generate_events(&mut rows, self.events, self.customers));
     }
 
     /// Returns the job file for the three tables in `data/`. The job prepares one row per event.
@@ -113,7 +113,7 @@ LEFT JOIN (SELECT DISTINCT customer_id FROM orders WHERE items > 8) AS large ON 
 ";
 
 /// Writes a table as three files.
-fn put(folder: &Path, table: &str, batch: &RecordBatch) {
+fn write_in_three_files(folder: &Path, table: &str, batch: &RecordBatch) {
     let folder = folder.join(table);
     let (all, third) = (batch.num_rows(), batch.num_rows() / 3);
     let groups = [(all / 20).max(50), 1, (all / 7).max(50), 0];
@@ -123,7 +123,7 @@ fn put(folder: &Path, table: &str, batch: &RecordBatch) {
 }
 
 /// Returns a random amount. Most are small, but one in ten is so large that adding a small one loses precision.
-fn amount(rows: &mut Rows) -> f64 {
+fn random_amount(rows: &mut TestRowGenerator) -> f64 {
     let (size, part) = (rows.uniform(), 1.0 + rows.uniform());
     let sign = if rows.uniform() < 0.5 { -1.0 } else { 1.0 };
     match size {
@@ -133,13 +133,13 @@ fn amount(rows: &mut Rows) -> f64 {
     }
 }
 
-fn customers(rows: &mut Rows, count: usize) -> RecordBatch {
-    let city = |rows: &mut Rows| ["bern", "köln", "lima", "oslo"].get((rows.uniform() * 5.0) as usize).copied();
+fn generate_customers(rows: &mut TestRowGenerator, count: usize) -> RecordBatch {
+    let city = |rows: &mut TestRowGenerator| ["bern", "köln", "lima", "oslo"].get((rows.uniform() * 5.0) as usize).copied();
     let cities: Vec<Option<&str>> = (0..count).map(|_| city(rows)).collect();
     let credit: Vec<Option<f64>> = (0..count).map(|_| (rows.uniform() > 0.1).then(|| 100.0 * rows.uniform())).collect();
     let joined: Vec<i32> = (0..count).map(|_| 18_000 + (1500.0 * rows.uniform()) as i32).collect();
     let cities: Vec<&str> = cities.into_iter().map(|city| city.unwrap_or("elsewhere")).collect();
-    batch(vec![
+    build_batch(vec![
         ("customer_id", Arc::new(Int64Array::from_iter_values(0..count as i64))),
         ("city", Arc::new(StringArray::from(cities))),
         ("credit", Arc::new(Float64Array::from(credit))),
@@ -149,79 +149,79 @@ fn customers(rows: &mut Rows, count: usize) -> RecordBatch {
 
 /// Returns a random customer ID below `customers`. Orders use only the first 90% of the IDs, so some customers have
 /// none.
-fn owner(rows: &mut Rows, customers: usize) -> i64 {
+fn random_customer_id(rows: &mut TestRowGenerator, customers: usize) -> i64 {
     (rows.uniform() * customers as f64) as i64
 }
 
-fn times(count: usize) -> ArrayRef {
+fn generate_timestamps(count: usize) -> ArrayRef {
     let at = (0..count as i64).map(|row| START_US + row * STEP_US);
     Arc::new(TimestampMicrosecondArray::from_iter_values(at))
 }
 
-fn orders(rows: &mut Rows, count: usize, customers: usize) -> RecordBatch {
-    let owners: Vec<i64> = (0..count).map(|_| owner(rows, customers * 9 / 10)).collect();
-    let amounts: Vec<f64> = (0..count).map(|_| amount(rows)).collect();
+fn generate_orders(rows: &mut TestRowGenerator, count: usize, customers: usize) -> RecordBatch {
+    let owners: Vec<i64> = (0..count).map(|_| random_customer_id(rows, customers * 9 / 10)).collect();
+    let amounts: Vec<f64> = (0..count).map(|_| random_amount(rows)).collect();
     let items: Vec<i64> = (0..count).map(|_| 1 + (9.2 * rows.uniform()) as i64).collect();
-    batch(vec![
+    build_batch(vec![
         ("order_id", Arc::new(Int64Array::from_iter_values(0..count as i64))),
         ("customer_id", Arc::new(Int64Array::from(owners))),
-        ("at", times(count)),
+        ("at", generate_timestamps(count)),
         ("amount", Arc::new(Float64Array::from(amounts))),
         ("items", Arc::new(Int64Array::from(items))),
     ])
 }
 
-fn events(rows: &mut Rows, count: usize, customers: usize) -> RecordBatch {
-    let owners: Vec<i64> = (0..count).map(|_| owner(rows, customers)).collect();
-    let charges: Vec<f64> = (0..count).map(|_| amount(rows)).collect();
+fn generate_events(rows: &mut TestRowGenerator, count: usize, customers: usize) -> RecordBatch {
+    let owners: Vec<i64> = (0..count).map(|_| random_customer_id(rows, customers)).collect();
+    let charges: Vec<f64> = (0..count).map(|_| random_amount(rows)).collect();
     let kinds: Vec<usize> = (0..count).map(|_| (rows.uniform() * 4.0) as usize).collect();
     let label = |kind: &usize| i64::from(*kind as f64 + 3.0 * rows.uniform() > 3.0);
     let labels: Vec<i64> = kinds.iter().map(label).collect();
     let kinds: Vec<&str> = kinds.into_iter().map(|kind| ["call", "chat", "mail", "visit"][kind]).collect();
-    batch(vec![
+    build_batch(vec![
         ("event_id", Arc::new(Int64Array::from_iter_values(0..count as i64))),
         ("customer_id", Arc::new(Int64Array::from(owners))),
-        ("at", times(count)),
+        ("at", generate_timestamps(count)),
         ("charge", Arc::new(Float64Array::from(charges))),
         ("kind", Arc::new(StringArray::from(kinds))),
         ("label", Arc::new(Int64Array::from(labels))),
     ])
 }
 
-fn batch(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
+fn build_batch(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, true))).unwrap()
 }
 
 /// Two tables of long, incompressible strings, and a join that needs the strings of both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Payloads {
+pub struct LargeJoinDataset {
     /// The number of rows in each table.
     pub rows: usize,
 }
 
 /// The length of each string.
-const TEXT: usize = 512;
+const STRING_BYTES: usize = 512;
 
-impl Payloads {
+impl LargeJoinDataset {
     /// Sizes the tables so that together they hold about `bytes` of string data.
-    pub fn of_bytes(bytes: u64) -> Self {
-        Self { rows: (bytes / 2 / TEXT as u64) as usize }
+    pub fn with_total_bytes(bytes: u64) -> Self {
+        Self { rows: (bytes / 2 / STRING_BYTES as u64) as usize }
     }
 
     /// Returns the total size of the strings in both tables.
     pub fn bytes(&self) -> u64 {
-        (self.rows * 2 * TEXT) as u64
+        (self.rows * 2 * STRING_BYTES) as u64
     }
 
     /// Writes the tables `lefts` and `rights`. The keys ascend in the first and descend in the second.
     pub fn write(&self, folder: &Path) {
-        let mut rows = Rows::new(23);
+        let mut rows = TestRowGenerator::new(23);
         for table in ["lefts", "rights"] {
             for part in 0..4 {
                 let (from, to) = (self.rows * part / 4, self.rows * (part + 1) / 4);
                 let keys = (from..to).map(|row| if table == "lefts" { row } else { self.rows - 1 - row } as i64);
-                let texts = (from..to).map(|_| text(&mut rows));
-                let columns = batch(vec![
+                let texts = (from..to).map(|_| random_string(&mut rows));
+                let columns = build_batch(vec![
                     ("id", Arc::new(Int64Array::from_iter_values(keys))),
                     ("text", Arc::new(StringArray::from_iter_values(texts))),
                 ]);
@@ -251,9 +251,9 @@ checks:
 }
 
 /// Returns a random ASCII string with 6 bits of entropy per character.
-fn text(rows: &mut Rows) -> String {
-    let mut bytes = Vec::with_capacity(TEXT);
-    while bytes.len() < TEXT {
+fn random_string(rows: &mut TestRowGenerator) -> String {
+    let mut bytes = Vec::with_capacity(STRING_BYTES);
+    while bytes.len() < STRING_BYTES {
         let number = rows.uniform().to_bits();
         bytes.extend((0..8).map(|place| b'0' + ((number >> (4 + 6 * place)) & 0x3f) as u8));
     }

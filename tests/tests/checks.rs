@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use sheaf_tests::process::Sheaf;
+use sheaf_tests::process::SheafRunner;
 
 /// A job with features in handwritten SQL. `OPENED` is a placeholder for the predicate that prevents leakage and is
 /// easy to forget.
@@ -25,7 +25,7 @@ train: {algorithm: logistic_regression, l2: 0.01}
 
 const OPENED: &str = "AND t.opened < m.as_of";
 
-fn write(sheaf: &Sheaf) {
+fn write_tables(sheaf: &SheafRunner) {
     let (mut months, mut tickets) = (String::from("customer,as_of,churned\n"), String::from("who,opened,minutes\n"));
     for customer in 0..60 {
         for month in 2..6 {
@@ -42,9 +42,9 @@ fn write(sheaf: &Sheaf) {
 }
 
 #[test]
-fn a_feature_that_saw_the_future_is_named() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    write(&sheaf);
+fn look_ahead_check_names_the_leaking_features() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write_tables(&sheaf);
     sheaf.write("right.yaml", &JOB.replace("OPENED", OPENED));
     let result = sheaf.run_job("right.yaml", "right", &["--workers", "2"]).json();
     let check = &result["checks"][0];
@@ -55,15 +55,18 @@ fn a_feature_that_saw_the_future_is_named() {
     let failed = sheaf.run(&["run", "wrong.yaml", "--workers", "2"]);
     assert_ne!(failed.code, 0);
     println!("{}\n{}", failed.stdout, failed.stderr);
-    let said = format!("{}{}", failed.stdout, failed.stderr);
-    assert!(said.contains("`tickets` has seen the future in") && said.contains("`longest` has seen the future in"), "{said}");
-    assert!(!said.contains("`region` has seen"), "{said}");
+    let output = format!("{}{}", failed.stdout, failed.stderr);
+    assert!(
+        output.contains("`tickets` depends on future data in") && output.contains("`longest` depends on future data in"),
+        "{output}"
+    );
+    assert!(!output.contains("`region` depends on"), "{output}");
     let count: u32 =
-        failed.stderr.split("`tickets` has seen the future in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
+        failed.stderr.split("`tickets` depends on future data in ").nth(1).unwrap().split(' ').next().unwrap().parse().unwrap();
     let share = format!("in {count} of 240 rows ({:.2} %)", 100.0 * f64::from(count) / 240.0);
-    assert!((1..240).contains(&count) && failed.stderr.contains(&share), "{said}");
+    assert!((1..240).contains(&count) && failed.stderr.contains(&share), "{output}");
     let is_example = |line: &str| line.contains("2026-0") && line.contains(" → ");
-    assert!(said.lines().any(is_example), "expected an example row with both of its values: {said}");
+    assert!(output.lines().any(is_example), "expected an example row with both of its values: {output}");
 }
 
 /// One seed; the long form is `SHEAF_SEEDS=50 cargo test -p sheaf-tests raise_no_alarm -- --ignored`.
@@ -75,7 +78,7 @@ fn examples_without_a_leak_raise_no_alarm() {
     let demand = ("demand", "4", include_str!("../../examples/demand/job.yaml"), "\n  - no_look_ahead");
     for seed in (0..seeds).map(|seed| seed.to_string()) {
         for (name, rows, job, more) in [churn, demand] {
-            let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+            let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
             sheaf.run(&["data", "generate", name, "--rows", rows, "--seed", &seed, "--out", "data", "--quiet"]).succeeded();
             // Cut the job off after its checks, because no training is needed.
             sheaf.write("job.yaml", &format!("{}{more}\n", job.split_once("\nsplit:").unwrap().0));
@@ -87,8 +90,8 @@ fn examples_without_a_leak_raise_no_alarm() {
 }
 
 #[test]
-fn queries_that_find_nothing_pass() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn sql_checks_without_result_rows_pass() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let rows: String = (0..20).map(|i| format!("{},{i}\n", i % 5)).collect();
     sheaf.write("a.csv", &format!("k,v\n{rows}"));
     let checks = "checks:
@@ -103,8 +106,8 @@ fn queries_that_find_nothing_pass() {
 }
 
 #[test]
-fn tables_refer_to_each_other_and_are_fresh() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn foreign_key_and_freshness_checks_report_violations() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     sheaf.write("customers.csv", "id,name\na,A\nb,B\n");
     sheaf.write("orders.csv", "id,customer,at\n1,a,2020-01-01\n2,b,2020-01-02\n3,z,2020-01-03\n4,,2020-01-04\n");
     let checks = "checks:

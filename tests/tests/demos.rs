@@ -10,14 +10,14 @@ use arrow::array::AsArray as _;
 use arrow::datatypes::{Float64Type, Int32Type};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
-use sheaf_tests::{Shape, Sheaf};
+use sheaf_tests::{ClusterShape, SheafRunner};
 
-fn demo(sheaf: &Sheaf, name: &str, rows: &str, shape: &Shape) -> Value {
+fn demo(sheaf: &SheafRunner, name: &str, rows: &str, shape: &ClusterShape) -> Value {
     shape.run(sheaf, &["demo", name, "--rows", rows, "-o", "json", "--quiet"]).succeeded().json()
 }
 
 /// Returns the content of each prediction file.
-fn scored(sheaf: &Sheaf, name: &str) -> BTreeMap<String, Vec<u8>> {
+fn read_predictions(sheaf: &SheafRunner, name: &str) -> BTreeMap<String, Vec<u8>> {
     let folder = sheaf.folder().join("sheaf-demo").join(name).join("scored");
     let files = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
     let files = files.map(|e| e.unwrap().path()).filter(|p| p.extension().is_some_and(|e| e == "parquet"));
@@ -30,17 +30,17 @@ fn file_name(path: &Path) -> String {
 
 /// Runs a demo on one and on three workers, checks that the results are identical, and returns the first.
 fn same_on_one_and_three(name: &str, rows: &str) -> Value {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let shapes = Shape::two();
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let shapes = ClusterShape::contrasting_pair();
     let one = demo(&sheaf, name, rows, &shapes[0]);
-    let predictions = scored(&sheaf, name);
+    let predictions = read_predictions(&sheaf, name);
     assert!(!predictions.is_empty(), "{one:#}");
     let three = demo(&sheaf, name, rows, &shapes[1]);
     assert_eq!(one["model"]["version"], 1);
     assert_eq!(three["model"]["version"], 1);
     assert_eq!(one["model"]["sha256"], three["model"]["sha256"]);
     assert_eq!(one["metrics"], three["metrics"]);
-    assert!(predictions == scored(&sheaf, name), "one and three workers write different predictions");
+    assert!(predictions == read_predictions(&sheaf, name), "one and three workers write different predictions");
     one
 }
 
@@ -67,8 +67,8 @@ fn search_ranking_runs_from_queries_to_scores() {
 
 #[test]
 fn click_logs_learn_from_hashed_categories() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let [one, three] = Shape::two().each_ref().map(|shape| demo(&sheaf, "click-logs", "20000", shape));
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let [one, three] = ClusterShape::contrasting_pair().each_ref().map(|shape| demo(&sheaf, "click-logs", "20000", shape));
     assert_eq!(one["model"]["sha256"], three["model"]["sha256"]);
     let auc = one["metrics"]["test"]["auc"].as_f64().unwrap();
     assert!((0.7..0.85).contains(&auc), "{auc}");
@@ -89,36 +89,36 @@ fn vehicle_sensors_runs_from_windows_to_predictions() {
 
 /// Checks that a demo passes the look-ahead check and gives the same model on two cluster shapes, and that its leaking
 /// variant fails on `feature` only.
-fn leaks(name: &str, rows: &str, feature: &str) {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let result = demo(&sheaf, name, rows, &Shape::two()[1]);
-    let looked = |check: &&Value| check["name"] == "no_look_ahead";
-    let check = result["checks"].as_array().unwrap().iter().find(looked).unwrap();
+fn check_leak_detection(name: &str, rows: &str, feature: &str) {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let result = demo(&sheaf, name, rows, &ClusterShape::contrasting_pair()[1]);
+    let is_look_ahead = |check: &&Value| check["name"] == "no_look_ahead";
+    let check = result["checks"].as_array().unwrap().iter().find(is_look_ahead).unwrap();
     assert!(check["passed"] == true && check["rows"].as_u64() > Some(0), "{check}");
     let job = format!("sheaf-demo/{name}/job.yaml");
-    let other = Shape::all()[0].run_job(&sheaf, &job, "other", &["--set", "checks=[{no_look_ahead: 0}]"]).json();
+    let other = ClusterShape::all()[0].run_job(&sheaf, &job, "other", &["--set", "checks=[{no_look_ahead: 0}]"]).json();
     assert_eq!((&other["model"]["sha256"], &other["metrics"]), (&result["model"]["sha256"], &result["metrics"]));
     let leaking = sheaf.run(&["run", &job, "--set", "leak=true", "--workers", "1"]);
-    let found = format!("`{feature}` has seen the future in");
+    let found = format!("`{feature}` depends on future data in");
     assert!(leaking.code != 0 && leaking.stderr.contains(&found), "{}", leaking.stderr);
-    assert_eq!(leaking.stderr.matches("has seen the future").count(), 1, "{}", leaking.stderr);
+    assert_eq!(leaking.stderr.matches("depends on future data").count(), 1, "{}", leaking.stderr);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn churn_runs_from_six_tables_and_tells_a_leak() {
-    leaks("churn", "1500", "worst_ticket");
+fn churn_demo_runs_and_detects_a_leak() {
+    check_leak_detection("churn", "1500", "worst_ticket");
 }
 
 #[test]
 #[ignore = "full tier"]
-fn demand_runs_over_closed_days_and_tells_a_leak() {
-    leaks("demand", "40", "usual");
+fn demand_demo_runs_and_detects_a_leak() {
+    check_leak_detection("demand", "40", "usual");
 }
 
 /// Copies an example and its data to a new test directory.
-fn example(name: &str) -> Sheaf {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn example(name: &str) -> SheafRunner {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name);
     std::fs::create_dir(sheaf.folder().join("data")).unwrap();
     std::fs::copy(example.join("job.yaml"), sheaf.folder().join("job.yaml")).unwrap();
@@ -129,21 +129,21 @@ fn example(name: &str) -> Sheaf {
 }
 
 #[test]
-fn small_examples_have_one_model() {
+fn small_examples_are_reproducible_across_cluster_shapes() {
     for name in ["breast-cancer", "diabetes"] {
         let sheaf = example(name);
-        let models = Shape::two().map(|shape| shape.run_job(&sheaf, "job.yaml", "store", &[]).sha256());
+        let models = ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "job.yaml", "store", &[]).sha256());
         assert_eq!(models[0], models[1], "{name}");
     }
 }
 
 #[test]
 #[ignore = "full tier"]
-fn fraud_has_one_model_of_trees() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn fraud_trees_are_reproducible_across_cluster_shapes() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "60000", "--seed", "7", "--out", "data/transactions"]).succeeded();
     sheaf.write("trees.yaml", include_str!("../../examples/card-fraud/trees.yaml"));
-    let models = Shape::two().map(|shape| shape.run_job(&sheaf, "trees.yaml", "store", &[]).sha256());
+    let models = ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "trees.yaml", "store", &[]).sha256());
     assert_eq!(models[0], models[1]);
 }
 
@@ -152,9 +152,9 @@ fn numbers(line: &Value) -> Vec<f64> {
 }
 
 #[test]
-fn digits_are_told_apart() {
+fn digits_example_classifies_and_reports_per_class_metrics() {
     let sheaf = example("digits");
-    let [one, three] = Shape::two().map(|shape| shape.run_job(&sheaf, "job.yaml", "store", &[]).json());
+    let [one, three] = ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "job.yaml", "store", &[]).json());
     assert_eq!(one["model"]["sha256"], three["model"]["sha256"]);
     let metrics = &one["metrics"]["test"];
     assert_eq!(*metrics, three["metrics"]["test"]);
@@ -165,15 +165,15 @@ fn digits_are_told_apart() {
     // The confusion matrix counts every test row, and its diagonal gives the accuracy.
     let confusion = &one["confusion"]["test"];
     let counts: Vec<Vec<f64>> = confusion["counts"].as_array().unwrap().iter().map(numbers).collect();
-    let (all, right): (f64, f64) = (counts.iter().flatten().sum(), (0..10).map(|i| counts[i][i]).sum());
+    let (all, correct): (f64, f64) = (counts.iter().flatten().sum(), (0..10).map(|i| counts[i][i]).sum());
     assert_eq!(Some(all), one["rows"]["test"].as_f64());
-    assert!((right / all - accuracy).abs() < 1e-12);
+    assert!((correct / all - accuracy).abs() < 1e-12);
     let classes = one["classes"]["test"].as_array().unwrap();
     assert_eq!((classes.len(), &classes[9]["class"]), (10, &Value::from("9")));
     assert_eq!(classes.iter().map(|c| c["support"].as_f64().unwrap()).sum::<f64>(), all);
     let card = sheaf.run(&["models", "show", "digits@1", "--store", "store"]).succeeded().stdout;
-    assert!(card.contains("test rows by class") && card.contains("confusion of test rows"), "{card}");
-    predictions_of_digits(&sheaf);
+    assert!(card.contains("per-class metrics (test)") && card.contains("confusion matrix (test)"), "{card}");
+    check_digit_predictions(&sheaf);
     // Evaluate the published model on all rows, with one threshold that it meets and one that it violates.
     let again = |limit: f64| {
         let limits = format!("evaluate: {{metrics: [accuracy], limits: {{test.f1_macro: {{min: {limit}}}}}}}");
@@ -187,17 +187,18 @@ fn digits_are_told_apart() {
 }
 
 #[test]
-fn a_network_reads_digits() {
+fn neural_network_classifies_digits() {
     let sheaf = example("digits");
     sheaf.write("network.yaml", include_str!("../../examples/digits/network.yaml"));
-    let [result, three] = Shape::two().map(|shape| shape.run_job(&sheaf, "network.yaml", "store", &[]).json());
+    let [result, three] =
+        ClusterShape::contrasting_pair().map(|shape| shape.run_job(&sheaf, "network.yaml", "store", &[]).json());
     assert_eq!(result["model"]["sha256"], three["model"]["sha256"]);
     let metrics = &result["metrics"]["test"];
     assert!(metrics["accuracy"].as_f64().unwrap() >= 0.97, "{metrics}");
 }
 
 /// Checks the predicted digits and their probabilities, with and without worker processes.
-fn predictions_of_digits(sheaf: &Sheaf) {
+fn check_digit_predictions(sheaf: &SheafRunner) {
     let predict = |to: &str, more: &[&str]| {
         let mut arguments = vec!["predict", "digits@1", "--table", "images=data/digits.parquet", "--to", to, "--store", "store"];
         arguments.extend(["--quiet", "-o", "json"].iter().chain(more));
@@ -205,7 +206,10 @@ fn predictions_of_digits(sheaf: &Sheaf) {
         std::fs::read(sheaf.folder().join(to).join("part-00000.parquet")).unwrap()
     };
     let local = predict("local", &[]);
-    assert!(local == predict("cluster", &["--workers", "3", "--threads", "1"]), "the workers' output differs from the local output");
+    assert!(
+        local == predict("cluster", &["--workers", "3", "--threads", "1"]),
+        "the workers' output differs from the local output"
+    );
     let file = File::open(sheaf.folder().join("local/part-00000.parquet")).unwrap();
     let mut rows = 0;
     for batch in ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap() {
@@ -215,10 +219,10 @@ fn predictions_of_digits(sheaf: &Sheaf) {
             |digit: usize| batch.column_by_name(&format!("probability_{digit}")).unwrap().as_primitive::<Float64Type>().values();
         let columns: Vec<&[f64]> = (0..10).map(|digit| &probability(digit)[..]).collect();
         for (row, digit) in digits.values().iter().enumerate() {
-            let own: Vec<f64> = columns.iter().map(|c| c[row]).collect();
-            let greatest = own.iter().position(|p| own.iter().all(|other| p >= other)).unwrap();
-            assert_eq!(greatest, *digit as usize, "{own:?}");
-            assert!((own.iter().sum::<f64>() - 1.0).abs() < 1e-12, "{own:?}");
+            let probabilities: Vec<f64> = columns.iter().map(|c| c[row]).collect();
+            let greatest = probabilities.iter().position(|p| probabilities.iter().all(|other| p >= other)).unwrap();
+            assert_eq!(greatest, *digit as usize, "{probabilities:?}");
+            assert!((probabilities.iter().sum::<f64>() - 1.0).abs() < 1e-12, "{probabilities:?}");
         }
         assert_eq!(batch.num_columns(), 12);
         rows += batch.num_rows();

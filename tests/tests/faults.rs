@@ -7,23 +7,23 @@
 
 use std::time::Instant;
 
-use sheaf_tests::matrix::{Case, Figures, coordinator, exchange, network, requests, storage, workers};
+use sheaf_tests::matrix::{ScenarioConfig, ScenarioMeasurements, coordinator, exchange, network, requests, storage, workers};
 
-type Row = fn(&Case) -> Figures;
+type FaultScenario = fn(&ScenarioConfig) -> ScenarioMeasurements;
 
-fn short(row: Row) {
+fn run_short(row: FaultScenario) {
     let began = Instant::now();
-    let figures = row(&Case::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
-    figures.iter().for_each(|figure| println!("{figure}"));
+    let measurements = row(&ScenarioConfig::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
+    measurements.iter().for_each(|measurement| println!("{measurement}"));
     println!("{}: {:.1} s", std::thread::current().name().unwrap_or_default(), began.elapsed().as_secs_f64());
 }
 
 /// Runs rows concurrently. Use this for rows that mostly wait.
-fn together(rows: &[(&str, Row)]) {
+fn run_concurrently(rows: &[(&str, FaultScenario)]) {
     std::thread::scope(|scope| {
-        let spawn = |(name, row): &(&str, Row)| {
+        let spawn = |(name, row): &(&str, FaultScenario)| {
             let (builder, row) = (std::thread::Builder::new().name((*name).to_owned()), *row);
-            builder.spawn_scoped(scope, move || short(row)).unwrap()
+            builder.spawn_scoped(scope, move || run_short(row)).unwrap()
         };
         let running: Vec<_> = rows.iter().map(spawn).collect();
         let failed: Vec<_> = running.into_iter().filter_map(|row| row.join().err()).collect();
@@ -33,90 +33,90 @@ fn together(rows: &[(&str, Row)]) {
 
 #[test]
 fn row_1_workers_killed_at_random() {
-    short(workers::killed);
+    run_short(workers::random_kills);
 }
 
 #[test]
 fn row_3_a_coordinator_killed_in_every_phase() {
-    short(coordinator::killed_in_every_phase);
+    run_short(coordinator::killed_in_every_phase);
 }
 
 /// These rows mostly wait: for a deadline, for keep-alive timeouts, and for network delays.
 #[test]
 #[ignore = "full tier"]
 fn row_4_no_worker_left_row_8_a_worker_cut_off_and_silent_row_9_a_slow_and_lossy_network() {
-    together(&[
-        ("row 4, no worker left", workers::none_left),
-        ("row 8, a worker cut off and silent in one direction", network::cut_and_silent),
-        ("row 9, a slow and lossy network", network::slow_and_lossy),
+    run_concurrently(&[
+        ("row 4, no worker left", workers::all_workers_lost),
+        ("row 8, a worker cut off and silent in one direction", network::disconnect_and_one_way_partition),
+        ("row 9, a slow and lossy network", network::latency_and_packet_loss),
     ]);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn row_5_a_worker_stopped_and_continued() {
-    short(workers::stopped);
+    run_short(workers::suspended_worker);
 }
 
 #[test]
-fn row_10_a_worker_asked_to_leave() {
-    short(workers::asked_to_leave);
+fn row_10_a_worker_is_drained() {
+    run_short(workers::graceful_drain);
 }
 
 #[test]
 fn an_owner_killed_in_mid_step() {
-    short(exchange::owner_killed);
+    run_short(exchange::owner_killed);
 }
 
 #[test]
 fn a_worker_that_others_cannot_reach() {
-    short(exchange::peer_unreachable);
+    run_short(exchange::peer_unreachable);
 }
 
 #[test]
-fn row_12_no_room_to_spill() {
-    short(storage::spill_without_room);
+fn row_12_spill_disk_is_full() {
+    run_short(storage::spill_disk_full);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn row_13_no_room_for_the_log() {
-    short(coordinator::log_without_room);
+fn row_13_raft_log_disk_is_full() {
+    run_short(coordinator::log_disk_full);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn row_15_a_crash_around_a_checkpoint() {
-    short(coordinator::around_a_checkpoint);
+    run_short(coordinator::crash_during_checkpoint);
 }
 
 #[test]
 fn row_17_a_straggler() {
-    short(workers::straggler);
+    run_short(workers::straggler);
 }
 
 #[test]
 fn row_18_a_submit_repeated() {
-    short(requests::repeated_submit);
+    run_short(requests::repeated_submit);
 }
 
 #[test]
-fn row_19_a_shard_that_ends_its_workers() {
-    short(storage::poison);
+fn row_19_a_poison_shard_kills_its_workers() {
+    run_short(storage::poison_shard);
 }
 
 #[test]
-fn growth_a_joiner_in_training() {
-    short(workers::joiner);
+fn a_worker_joins_during_training() {
+    run_short(workers::worker_joins_during_training);
 }
 
 #[test]
 fn many_jobs_at_once() {
-    short(requests::many_jobs);
+    run_short(requests::many_jobs);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn any_number_of_workers_by_hand() {
-    short(workers::any_number);
+fn any_number_of_standalone_workers() {
+    run_short(workers::any_worker_count);
 }

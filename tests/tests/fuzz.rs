@@ -61,7 +61,7 @@ fn deeply_nested_sql_is_rejected_before_it_is_parsed() {
         let mut parse = (sql.open)();
         for (start, part, end) in SHAPES {
             let message = parse(format!("{start}{}{end}", part.repeat(REPETITIONS)).as_bytes()).unwrap_err();
-            let limits = ["too many operators", "too many queries", "levels of parentheses and brackets"];
+            let limits = ["too many operators", "too many queries", "parentheses and brackets are nested"];
             assert!(limits.iter().any(|limit| message.contains(limit)), "{part}: {message:.200}");
         }
     });

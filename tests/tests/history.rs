@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use serde_json::{Value, json};
-use sheaf_tests::Sheaf;
+use sheaf_tests::SheafRunner;
 
 const DAY: i64 = 86_400;
 
@@ -34,7 +34,7 @@ predict: {to: scored/}
 struct Session(Option<usize>, i64, Option<f64>, bool);
 
 /// Formats seconds since January 1, 2026 as a CSV timestamp.
-fn written(seconds: i64) -> String {
+fn format_time(seconds: i64) -> String {
     let (mut day, mut month) = (seconds / DAY, 1);
     for days in [31, 28, 31, 30, 31] {
         if day < days {
@@ -48,17 +48,17 @@ fn written(seconds: i64) -> String {
 
 fn sessions() -> Vec<Session> {
     let mut state = 7u64;
-    let mut draw = |most: u64| {
+    let mut sample = |bound: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % most
+        (state >> 33) % bound
     };
     (0..3000)
         .map(|i| {
             // Include sessions at midnight (the time of the rows), sessions with equal times, and sessions without a
             // customer.
-            let at = if i % 9 == 0 { draw(120) as i64 * DAY } else { draw(120 * 24) as i64 * 3600 };
-            let minutes = (i % 7 != 0).then(|| draw(4000) as f64 / 8.0);
-            Session((i % 50 != 0).then(|| draw(45) as usize), at, minutes, i % 11 == 0)
+            let at = if i % 9 == 0 { sample(120) as i64 * DAY } else { sample(120 * 24) as i64 * 3600 };
+            let minutes = (i % 7 != 0).then(|| sample(4000) as f64 / 8.0);
+            Session((i % 50 != 0).then(|| sample(45) as usize), at, minutes, i % 11 == 0)
         })
         .collect()
 }
@@ -66,16 +66,16 @@ fn sessions() -> Vec<Session> {
 /// The first days of February, March and April, in days since January 1.
 const MONTHS: [i64; 3] = [31, 59, 90];
 
-fn write(sheaf: &Sheaf, sessions: &[Session]) {
+fn write_tables(sheaf: &SheafRunner, sessions: &[Session]) {
     let (mut rows, mut events) = (String::from("customer,as_of,churned\n"), String::from("who,at,minutes,failed\n"));
     for customer in 0..40 {
         for (n, day) in MONTHS.iter().enumerate() {
-            writeln!(rows, "c{customer},{},{}", &written(day * DAY)[..10], (customer * 7 + n) % 3 / 2).unwrap();
+            writeln!(rows, "c{customer},{},{}", &format_time(day * DAY)[..10], (customer * 7 + n) % 3 / 2).unwrap();
         }
     }
     for Session(who, at, minutes, failed) in sessions {
         let (who, minutes) = (who.map(|who| format!("c{who}")), minutes.map(|minutes| minutes.to_string()));
-        writeln!(events, "{},{},{},{failed}", who.unwrap_or_default(), written(*at), minutes.unwrap_or_default()).unwrap();
+        writeln!(events, "{},{},{},{failed}", who.unwrap_or_default(), format_time(*at), minutes.unwrap_or_default()).unwrap();
     }
     sheaf.write("months.csv", &rows);
     sheaf.write("sessions.csv", &events);
@@ -83,7 +83,7 @@ fn write(sheaf: &Sheaf, sessions: &[Session]) {
 }
 
 /// Computes the expected features of a customer at the time `now`, by column name.
-fn known(sessions: &[Session], customer: usize, now: i64) -> BTreeMap<String, Option<f64>> {
+fn expected_features(sessions: &[Session], customer: usize, now: i64) -> BTreeMap<String, Option<f64>> {
     let before: Vec<&Session> = sessions.iter().filter(|s| s.0 == Some(customer) && s.1 < now && !s.3).collect();
     let mut out = BTreeMap::new();
     for (name, days) in [("7d", 7), ("30d", 30), ("all", 1000)] {
@@ -109,11 +109,11 @@ fn known(sessions: &[Session], customer: usize, now: i64) -> BTreeMap<String, Op
 }
 
 #[test]
-fn a_row_knows_what_was_before_it() {
-    let (sheaf, sessions) = (Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test")), sessions());
-    write(&sheaf, &sessions);
+fn features_use_only_earlier_events() {
+    let (sheaf, sessions) = (SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test")), sessions());
+    write_tables(&sheaf, &sessions);
     let one = sheaf.run(&["run", "job.yaml", "--store", "one", "-o", "json", "--workers", "1"]).succeeded();
-    assert!(one.stderr.contains("no history: sessions_lag_minutes_"), "{}", one.stderr);
+    assert!(one.stderr.contains("missing history values: sessions_lag_minutes_"), "{}", one.stderr);
     let one = one.sha256();
     let table =
         sheaf.run(&["sql", "--workers", "1", "--table", "rows=prepared/", "-o", "json", "SELECT * FROM rows"]).succeeded();
@@ -121,8 +121,9 @@ fn a_row_knows_what_was_before_it() {
     assert_eq!(rows.len(), 40 * MONTHS.len());
     for row in &rows {
         let customer: usize = row["customer"].as_str().unwrap()[1..].parse().unwrap();
-        let now = MONTHS.iter().find(|day| row["as_of"].as_str().unwrap().starts_with(&written(*day * DAY)[..10])).unwrap() * DAY;
-        for (name, want) in known(&sessions, customer, now) {
+        let now =
+            MONTHS.iter().find(|day| row["as_of"].as_str().unwrap().starts_with(&format_time(*day * DAY)[..10])).unwrap() * DAY;
+        for (name, want) in expected_features(&sessions, customer, now) {
             let found = row[&name].as_f64();
             let same = match (found, want) {
                 (Some(found), Some(want)) => (found - want).abs() <= 1e-9 * want.abs(),
@@ -139,58 +140,58 @@ fn a_row_knows_what_was_before_it() {
 /// A small history query runs as one task. With little memory per task, the same query is distributed and shuffled.
 #[test]
 fn one_task_and_many_give_the_same_model() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let more = sessions().into_iter().flat_map(|s| (0..3).map(move |n| Session(s.0, s.1 + n, s.2.map(|m| m / 7.0), s.3)));
-    write(&sheaf, &more.collect::<Vec<_>>());
+    write_tables(&sheaf, &more.collect::<Vec<_>>());
     sheaf.write("job.yaml", &format!("{}checks: [{{no_look_ahead: 0}}]\n", JOB.replace("predict: {to: scored/}\n", "")));
     let run = |store: &str, memory: &str| {
         let outcome = sheaf.run_job("job.yaml", store, &["--workers", "2", "--threads", "8", "--memory", memory]);
         let job = sheaf.folder().join(store).join("jobs").join(outcome.json()["job"].as_str().unwrap());
-        (outcome.sha256(), texts(&job).contains("query stage 2"))
+        (outcome.sha256(), read_all_files(&job).contains("query stage 2"))
     };
-    let (model, exchanged) = run("ample", "4GiB");
-    assert!(!exchanged);
+    let (model, shuffled) = run("ample", "4GiB");
+    assert!(!shuffled);
     assert_eq!(run("little", "8MiB"), (model, true));
 }
 
 /// Returns the concatenated content of all files under `path`.
-fn texts(path: &std::path::Path) -> String {
+fn read_all_files(path: &std::path::Path) -> String {
     match std::fs::read_dir(path) {
-        Ok(entries) => entries.map(|entry| texts(&entry.unwrap().path())).collect(),
+        Ok(entries) => entries.map(|entry| read_all_files(&entry.unwrap().path())).collect(),
         Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned(),
     }
 }
 
 #[test]
 fn new_rows_get_the_history_that_pandas_gives_them() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    write(&sheaf, &sessions()[..600]);
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write_tables(&sheaf, &sessions()[..600]);
     sheaf.write("july.csv", "customer,as_of\na,2026-07-10\nb,2026-07-10\nc,2026-07-10\na,2026-07-15\n");
     let events = [("a", "07-01", 3), ("a", "07-08", 9), ("a", "07-10", 5), ("b", "06-01", 7), ("b", "07-20", 1)];
     let events = events.map(|(who, day, minutes)| format!("{who},2026-{day} 00:00:00,{minutes}.0,false\n")).concat();
     sheaf.write("later.csv", &format!("who,at,minutes,failed\n{events}"));
-    let kept = ["sessions_last_minutes", "sessions_min_minutes_all", "sessions_days_since"];
-    let predict = format!("tables: {{months: july.csv, sessions: later.csv}}, keep: [{}], to: scored/", kept.join(", "));
+    let columns = ["sessions_last_minutes", "sessions_min_minutes_all", "sessions_days_since"];
+    let predict = format!("tables: {{months: july.csv, sessions: later.csv}}, keep: [{}], to: scored/", columns.join(", "));
     let job = JOB.replace("to: scored/", &predict).replace(", lag: {minutes: [1d, 168h]}", "").replace("7d, 30d, ", "");
     sheaf.write("job.yaml", &format!("{job}checks: [{{no_look_ahead: 0}}]\n"));
     let plan = sheaf.run(&["plan", "job.yaml"]).succeeded().stdout;
-    assert!(plan.contains("History, as SQL") && plan.contains("OVER (PARTITION BY"), "{plan}");
+    assert!(plan.contains("Point-in-time features (`history`), as SQL") && plan.contains("OVER (PARTITION BY"), "{plan}");
     assert!(plan.starts_with("Columns") && !plan.contains("\nSQL\n"), "{plan}");
     assert!(sheaf.run(&["plan", "job.yaml", "--sql"]).succeeded().stdout.contains("\nSQL\n"));
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
     let all = "SELECT * FROM s ORDER BY as_of, customer";
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", all]).succeeded().stdout;
     let rows = scored.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let found: Vec<_> = rows.map(|row| kept.map(|name| row[name].as_f64())).collect();
+    let found: Vec<_> = rows.map(|row| columns.map(|name| row[name].as_f64())).collect();
     // The expected values come from pandas 3.1: `merge_asof(rows, events, left_on="as_of", right_on="at", by="who",
     // allow_exact_matches=False)`, after adding `cummin()` to the events.
     assert_eq!(json!(found), json!([[9.0, 3.0, 2.0], [7.0, 7.0, 39.0], [null, null, null], [5.0, 3.0, 5.0]]));
 }
 
 #[test]
-fn a_row_of_no_time_knows_nothing() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    write(&sheaf, &sessions());
+fn row_with_a_null_time_gets_null_features() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write_tables(&sheaf, &sessions());
     sheaf.write("months.csv", "customer,as_of\nc1,\nc1,\nc1,2026-03-01\n");
     sheaf.write("job.yaml", &format!("{}write: {{prepared: prepared/}}\n", JOB.split("columns:").next().unwrap()));
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
@@ -203,8 +204,8 @@ fn a_row_of_no_time_knows_nothing() {
 }
 
 #[test]
-fn frames_that_end_before_the_row_run_on_workers() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn window_frames_that_end_before_the_current_row_run_on_workers() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     sheaf.write("v.csv", "who,at,n\na,2026-01-02,1\na,2026-01-30,2\na,2026-02-01,4\na,2026-02-10,8\nb,2026-01-01,16\n");
     let statement = "SELECT sum(n) OVER (PARTITION BY who ORDER BY at RANGE BETWEEN INTERVAL '30 days' PRECEDING AND INTERVAL '1 day' PRECEDING) AS days,
         sum(n) OVER (ORDER BY n RANGE BETWEEN 6 PRECEDING AND 2 PRECEDING) AS numbers,

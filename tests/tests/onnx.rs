@@ -10,87 +10,92 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use sheaf_dataflow::pipeline::Pipeline;
-use sheaf_learn::decision::{calibration::Calibration, decided};
-use sheaf_learn::model::{Model, Task};
+use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
+use sheaf_learn::model::{Model, PredictionTask};
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
-use sheaf_learn::trees::bins::{is_narrow, round_up};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn::trees::bins::{is_exact_f32, round_up};
 use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::objective::Link;
-use sheaf_records::artifact::Artifact;
+use sheaf_learn::trees::objective::LinkFunction;
+use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::onnx;
-use sheaf_tests::python::python;
+use sheaf_tests::python::reference_python;
 
 const ROWS: usize = 1_500;
 
 /// Knuth's MMIX linear congruential generator, which yields numbers in [0, 1).
-struct Draw(u64);
+struct TestRng(u64);
 
-impl Draw {
+impl TestRng {
     fn next(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-fn schema() -> Schema {
-    let number = |name: &str, shift, scale| Feature { name: name.into(), kind: FeatureKind::Numeric { shift, scale } };
-    let slots = |name: &str, count: usize| {
+fn schema() -> EncodedSchema {
+    let number = |name: &str, shift, scale| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift, scale } };
+    let categorical = |name: &str, count: usize| {
         let names = (0..count).map(|i| format!("{name} {i}")).collect();
-        Feature { name: name.into(), kind: FeatureKind::Slots { names } }
+        EncodedFeature { name: name.into(), kind: FeatureKind::Slots { names } }
     };
-    let features =
-        vec![number("a", 0.0, 1.0), slots("few", 4), number("b", 3.0, 0.5), number("gaps", 0.0, 1.0), slots("many", 400)];
-    Schema { features, classes: vec!["no".into(), "yes".into()] }
+    let features = vec![
+        number("a", 0.0, 1.0),
+        categorical("few", 4),
+        number("b", 3.0, 0.5),
+        number("gaps", 0.0, 1.0),
+        categorical("many", 400),
+    ];
+    EncodedSchema { features, classes: vec!["no".into(), "yes".into()] }
 }
 
 /// Returns the schema of the test case `name`, with two or three classes.
-fn schema_of(name: &str) -> Schema {
+fn schema_of(name: &str) -> EncodedSchema {
     let many = ["many", "shares"].contains(&name);
     let classes: &[&str] = if many { &["low", "middle", "high"] } else { &["no", "yes"] };
-    Schema { classes: classes.iter().map(|&c| c.to_owned()).collect(), ..schema() }
+    EncodedSchema { classes: classes.iter().map(|&c| c.to_owned()).collect(), ..schema() }
 }
 
 /// Generates rows with missing values, infinities, unknown categories, and `f64` values that are not exact in `f32`.
 /// `target` maps a score and noise to the target.
 fn shard(target: impl Fn(f64, f64) -> f64) -> EncodedShard {
-    let mut draw = Draw(41);
+    let mut rng = TestRng(41);
     let (mut a, mut b, mut gaps, mut few, mut many, mut y) = (vec![], vec![], vec![], vec![], vec![], vec![]);
     for i in 0..ROWS {
-        let (u, v, w) = (draw.next(), draw.next(), draw.next());
-        let (c, m) = ((draw.next() * 4.0) as u32, (draw.next() * 400.0) as u32);
+        let (u, v, w) = (rng.next(), rng.next(), rng.next());
+        let (c, m) = ((rng.next() * 4.0) as u32, (rng.next() * 400.0) as u32);
         a.push(if i % 97 == 0 { f64::INFINITY } else { u * 10.0 - 3.0 });
         b.push((v * 4.0) as f32);
         gaps.push(if i % 7 == 0 { f64::NAN } else { w });
         few.push(if i % 50 == 0 { u32::MAX } else { c });
         many.push(if i % 41 == 0 { u32::MAX } else { m });
         let score = u * v + if c == 2 { 0.7 } else { 0.0 } + f64::from(m % 3) * 0.2 + if i % 7 == 0 { 0.3 } else { w * 0.1 };
-        y.push(target(score, draw.next()));
+        y.push(target(score, rng.next()));
     }
     EncodedShard {
         index: 0,
         rows: ROWS,
         bounds: [0, ROWS, ROWS, ROWS],
         columns: vec![
-            Column::F64(a.into()),
-            Column::Code(few.into()),
-            Column::F32(b.into()),
-            Column::F64(gaps.into()),
-            Column::Code(many.into()),
+            EncodedColumn::F64(a.into()),
+            EncodedColumn::Code(few.into()),
+            EncodedColumn::F32(b.into()),
+            EncodedColumn::F64(gaps.into()),
+            EncodedColumn::Code(many.into()),
         ],
         target: Some(y.into()),
         ..Default::default()
     }
 }
 
-fn artifact(schema: &Schema, model: Model, offset: bool) -> Artifact {
+fn artifact(schema: &EncodedSchema, model: Model, offset: bool) -> ModelArtifact {
     let offset = offset.then(|| "exposure".to_owned());
-    let pipeline = Pipeline { steps: Vec::new(), schema: schema.clone(), target: None, inputs: Vec::new(), offset };
-    Artifact::new(pipeline, model)
+    let pipeline = FeaturePipeline { steps: Vec::new(), schema: schema.clone(), target: None, inputs: Vec::new(), offset };
+    ModelArtifact::new(pipeline, model)
 }
 
-fn fit(algorithm: &str, params: Value, schema: &Schema, shard: &EncodedShard) -> Model {
+fn fit(algorithm: &str, params: Value, schema: &EncodedSchema, shard: &EncodedShard) -> Model {
     let spec = ProgramSpec { name: algorithm.into(), params, schema: schema.clone() };
     let result = run(spec.build().unwrap().as_ref(), std::slice::from_ref(shard)).unwrap();
     serde_json::from_value(result["model"].clone()).unwrap()
@@ -98,12 +103,12 @@ fn fit(algorithm: &str, params: Value, schema: &Schema, shard: &EncodedShard) ->
 
 /// Returns the model inputs of one row. Category codes become numbers, and unknown categories become NaN.
 fn features(shard: &EncodedShard, row: usize) -> Vec<f64> {
-    let of = |column: &Column| match column {
-        Column::Code(x) if x[row] == u32::MAX => f64::NAN,
-        Column::Code(x) => f64::from(x[row]),
+    let to_number = |column: &EncodedColumn| match column {
+        EncodedColumn::Code(x) if x[row] == u32::MAX => f64::NAN,
+        EncodedColumn::Code(x) => f64::from(x[row]),
         other => other.number(row).unwrap(),
     };
-    shard.columns.iter().map(of).collect()
+    shard.columns.iter().map(to_number).collect()
 }
 
 fn narrow(x: f64) -> f32 {
@@ -111,25 +116,25 @@ fn narrow(x: f64) -> f32 {
 }
 
 /// The models to run, with one directory each.
-struct Cases {
+struct OnnxCases {
     folder: tempfile::TempDir,
     names: Vec<String>,
 }
 
-impl Cases {
+impl OnnxCases {
     fn new() -> Self {
         Self { folder: tempfile::tempdir().unwrap(), names: Vec::new() }
     }
 
-    fn add(&mut self, name: &str, artifact: &Artifact, shard: &EncodedShard) {
+    fn add(&mut self, name: &str, artifact: &ModelArtifact, shard: &EncodedShard) {
         let folder = self.folder.path().join(name);
         std::fs::create_dir(&folder).unwrap();
         let bytes = onnx::export(artifact).unwrap();
         assert_eq!(onnx::export(artifact).unwrap(), bytes, "{name}: the export must be deterministic");
         std::fs::write(folder.join("model.onnx"), bytes).unwrap();
-        let double = match artifact.model.bare() {
+        let double = match artifact.model.base_model() {
             Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => true,
-            Model::Trees(model) => model.trees.iter().flat_map(|tree| &tree.threshold).any(|&t| !is_narrow(t)),
+            Model::Trees(model) => model.trees.iter().flat_map(|tree| &tree.threshold).any(|&t| !is_exact_f32(t)),
             Model::Isolation(_) | Model::Clusters(_) | Model::Decided(_) | Model::Transformed(_) => false,
         };
         let bytes_of = |x: f64| if double { x.to_le_bytes().to_vec() } else { narrow(x).to_le_bytes().to_vec() };
@@ -148,7 +153,7 @@ impl Cases {
     fn run(&self) -> BTreeMap<String, Value> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("reference/run_onnx.py");
         let folders = self.names.iter().map(|name| self.folder.path().join(name));
-        let output = Command::new(python()).arg(script).args(folders).output().unwrap();
+        let output = Command::new(reference_python()).arg(script).args(folders).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let read = |name: &String| {
             let text = std::fs::read_to_string(self.folder.path().join(name).join("out.json")).unwrap();
@@ -163,7 +168,7 @@ fn numbers(result: &Value, output: &str) -> Vec<f64> {
 }
 
 /// Checks that the error is at most `tolerance`, relative to the larger of the expected magnitude and `unit`.
-fn close(name: &str, found: &[f64], expected: &[f64], tolerance: f64, unit: f64) {
+fn assert_close(name: &str, found: &[f64], expected: &[f64], tolerance: f64, unit: f64) {
     assert_eq!(found.len(), expected.len(), "{name}");
     let error = |(found, expected): (&f64, &f64)| (found - expected).abs() / expected.abs().max(unit);
     let worst = found.iter().zip(expected).map(error).fold(0.0, f64::max);
@@ -172,9 +177,9 @@ fn close(name: &str, found: &[f64], expected: &[f64], tolerance: f64, unit: f64)
 }
 
 /// A tree test case: the name, the algorithm, its parameters, and the function that generates the target.
-type Trees = (&'static str, &'static str, Value, fn(f64, f64) -> f64);
+type TreeCase = (&'static str, &'static str, Value, fn(f64, f64) -> f64);
 
-fn trees() -> Vec<Trees> {
+fn tree_cases() -> Vec<TreeCase> {
     let boosted =
         |objective: &str| json!({"objective": objective, "trees": 60, "max_leaves": 24, "min_samples_leaf": 5, "cat_smooth": 1});
     let number = |score: f64, noise: f64| score + 0.3 * noise;
@@ -202,21 +207,21 @@ fn check_classes(name: &str, result: &Value, classes: &[String], expected: &[f64
         _ => expected.to_vec(),
     };
     assert_eq!(result["shapes"]["probabilities"], json!([ROWS, classes.len()]), "{name}");
-    close(name, &numbers(result, "probabilities"), &all, 1e-5, 0.1);
+    assert_close(name, &numbers(result, "probabilities"), &all, 1e-5, 0.1);
     let labels = result["outputs"]["label"].as_array().unwrap();
     assert_eq!(labels.len(), ROWS, "{name}");
     for (label, row) in labels.iter().zip(all.chunks(classes.len())) {
-        let most = row.iter().copied().fold(0.0, f64::max);
-        let own = classes.iter().position(|class| label == class).unwrap();
+        let highest = row.iter().copied().fold(0.0, f64::max);
+        let predicted = classes.iter().position(|class| label == class).unwrap();
         // If two probabilities are equal up to rounding, either class is acceptable.
-        assert!(row[own] > most - 1e-6, "{name}: {label} of {row:?}");
+        assert!(row[predicted] > highest - 1e-6, "{name}: {label} of {row:?}");
     }
 }
 
 #[test]
 fn trees_predict_the_same_in_another_runtime() {
-    let (mut cases, mut models) = (Cases::new(), BTreeMap::new());
-    for (name, algorithm, params, target) in trees() {
+    let (mut cases, mut models) = (OnnxCases::new(), BTreeMap::new());
+    for (name, algorithm, params, target) in tree_cases() {
         let schema = schema_of(name);
         let shard = shard(target);
         let model = fit(algorithm, params, &schema, &shard);
@@ -227,9 +232,9 @@ fn trees_predict_the_same_in_another_runtime() {
     for (name, (model, shard)) in &models {
         let schema = schema_of(name);
         let (result, expected) = (&results[name], model.predict(&schema, shard, 0..ROWS));
-        if model.task() == Task::Regression {
+        if model.task() == PredictionTask::Regression {
             assert_eq!(result["shapes"]["prediction"], json!([ROWS, 1]), "{name}");
-            close(name, &numbers(result, "prediction"), &expected, 1e-5, 0.1);
+            assert_close(name, &numbers(result, "prediction"), &expected, 1e-5, 0.1);
             continue;
         }
         check_classes(name, result, &schema.classes, &expected);
@@ -244,33 +249,39 @@ fn trees_predict_the_same_in_another_runtime() {
 }
 
 #[test]
-fn values_that_are_one_f32_number_are_told_apart() {
+fn values_that_round_to_the_same_f32_are_distinguished() {
     let mut shard = shard(|score, _| score);
     let second = |i: usize| if i.is_multiple_of(41) { f64::NAN } else { 1_750_000_000.0 + (i * 37 % 60) as f64 };
     let late = (0..ROWS).map(|i| f64::from(u8::from(second(i) > 1_750_000_020.0)) + shard.target.as_ref().unwrap()[i]);
     shard.target = Some(late.collect());
-    shard.columns[0] = Column::F64((0..ROWS).map(second).collect());
-    let (schema, mut cases) = (schema(), Cases::new());
+    shard.columns[0] = EncodedColumn::F64((0..ROWS).map(second).collect());
+    let (schema, mut cases) = (schema(), OnnxCases::new());
     let model = fit("gradient_boosting", json!({"objective": "squared_error", "trees": 20}), &schema, &shard);
     cases.add("seconds", &artifact(&schema, model.clone(), false), &shard);
-    close("seconds", &numbers(&cases.run()["seconds"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
+    assert_close("seconds", &numbers(&cases.run()["seconds"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
 }
 
 /// Returns a model whose outputs are the leaf indices of each tree of `model`.
-fn numbered(model: &TreeModel, schema: &Schema) -> (Schema, Model) {
+fn leaf_index_model(model: &TreeModel, schema: &EncodedSchema) -> (EncodedSchema, Model) {
     let mut trees = model.trees.clone();
     trees.iter_mut().flat_map(|tree| tree.value.iter_mut().enumerate()).for_each(|(leaf, value)| *value = leaf as f64);
     let classes = (0..trees.len()).map(|t| format!("tree {t}")).collect();
-    let model = TreeModel { task: Task::Multiclass, link: Link::Identity, base: vec![0.0; trees.len()], trees, single: false };
-    (Schema { classes, ..schema.clone() }, Model::Trees(model))
+    let model = TreeModel {
+        task: PredictionTask::Multiclass,
+        link: LinkFunction::Identity,
+        base: vec![0.0; trees.len()],
+        trees,
+        single: false,
+    };
+    (EncodedSchema { classes, ..schema.clone() }, Model::Trees(model))
 }
 
 #[test]
-fn every_row_comes_to_the_same_leaf_of_every_tree() {
-    let (mut cases, mut leaves) = (Cases::new(), BTreeMap::new());
+fn every_row_reaches_the_same_leaf_of_every_tree() {
+    let (mut cases, mut leaves) = (OnnxCases::new(), BTreeMap::new());
     let isolation = json!({"trees": 30, "max_samples": 200, "seed": 5});
     for (name, algorithm, params, target) in
-        trees().into_iter().chain([("isolation", "isolation_forest", isolation, trees()[0].3)])
+        tree_cases().into_iter().chain([("isolation", "isolation_forest", isolation, tree_cases()[0].3)])
     {
         let (schema, shard) = (schema_of(name), shard(target));
         let model = match fit(algorithm, params, &schema, &shard) {
@@ -282,27 +293,27 @@ fn every_row_comes_to_the_same_leaf_of_every_tree() {
             continue;
         }
         leaves.insert(name.to_owned(), model.leaves(&schema, &shard, 0..ROWS));
-        let (schema, numbered) = numbered(&model, &schema);
+        let (schema, numbered) = leaf_index_model(&model, &schema);
         cases.add(name, &artifact(&schema, numbered, false), &shard);
     }
     assert!(leaves.len() > 5, "most models have trees");
     for (name, result) in cases.run() {
         let found: Vec<u32> = numbers(&result, "probabilities").into_iter().map(|x| x as u32).collect();
         assert_eq!(found.len(), leaves[&name].len(), "{name}");
-        let others = found.iter().zip(&leaves[&name]).filter(|(a, b)| a != b).count();
-        assert_eq!(others, 0, "{name}: {others} of {} leaves differ", found.len());
+        let mismatches = found.iter().zip(&leaves[&name]).filter(|(a, b)| a != b).count();
+        assert_eq!(mismatches, 0, "{name}: {mismatches} of {} leaves differ", found.len());
     }
 }
 
 #[test]
 fn anomalies_are_found_in_another_runtime() {
-    let (schema, mut cases, shard) = (schema(), Cases::new(), shard(|score, _| score));
+    let (schema, mut cases, shard) = (schema(), OnnxCases::new(), shard(|score, _| score));
     let params = json!({"trees": 50, "contamination": 0.05, "seed": 9});
     let model = fit("isolation_forest", params, &schema, &shard);
     cases.add("anomalies", &artifact(&schema, model.clone(), false), &shard);
     let result = &cases.run()["anomalies"];
     let expected = model.predict(&schema, &shard, 0..ROWS);
-    close("anomalies", &numbers(result, "prediction"), &expected, 1e-5, 0.1);
+    assert_close("anomalies", &numbers(result, "prediction"), &expected, 1e-5, 0.1);
     let Model::Isolation(forest) = &model else { panic!("an isolation forest") };
     let (threshold, flags) = (forest.threshold.unwrap(), result["outputs"]["anomaly"].as_array().unwrap());
     let clear = |score: f64| (score - threshold).abs() > 1e-6;
@@ -311,20 +322,20 @@ fn anomalies_are_found_in_another_runtime() {
 
 #[test]
 fn offsets_are_added_before_the_link() {
-    let (schema, mut cases) = (schema(), Cases::new());
+    let (schema, mut cases) = (schema(), OnnxCases::new());
     let mut shard = shard(|score, noise| (3.0 * score * noise).floor());
     shard.offset = Some((0..ROWS).map(|i| (i % 5) as f64 * 0.25).collect());
     let model = fit("gradient_boosting", json!({"objective": "poisson", "trees": 20}), &schema, &shard);
     cases.add("offset", &artifact(&schema, model.clone(), true), &shard);
-    close("offset", &numbers(&cases.run()["offset"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
+    assert_close("offset", &numbers(&cases.run()["offset"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
 }
 
 /// Generates the rows of [`shard`] without missing values and infinities.
-fn finite(target: fn(f64, f64) -> f64) -> EncodedShard {
+fn finite_shard(target: fn(f64, f64) -> f64) -> EncodedShard {
     let mut shard = shard(target);
     let plain = |x: &mut f64| *x = if x.is_finite() { *x } else { 0.5 };
     for column in &mut shard.columns {
-        if let Column::F64(x) = column {
+        if let EncodedColumn::F64(x) = column {
             x.iter_mut().for_each(plain);
         }
     }
@@ -333,32 +344,32 @@ fn finite(target: fn(f64, f64) -> f64) -> EncodedShard {
 
 #[test]
 fn linear_models_predict_in_double_precision() {
-    let (schema, mut cases, mut models) = (schema(), Cases::new(), BTreeMap::new());
-    let lines = schema_of("many");
-    let many = finite(trees()[6].3);
-    let softmax = fit("logistic_regression", json!({"task": "multiclass", "l2": 0.01}), &lines, &many);
-    cases.add("many", &artifact(&lines, softmax.clone(), false), &many);
-    for (name, algorithm, of) in [("linear", "linear_regression", 0), ("logistic", "logistic_regression", 1)] {
-        let shard = finite(trees()[of].3);
+    let (schema, mut cases, mut models) = (schema(), OnnxCases::new(), BTreeMap::new());
+    let multiclass_schema = schema_of("many");
+    let many = finite_shard(tree_cases()[6].3);
+    let softmax = fit("logistic_regression", json!({"task": "multiclass", "l2": 0.01}), &multiclass_schema, &many);
+    cases.add("many", &artifact(&multiclass_schema, softmax.clone(), false), &many);
+    for (name, algorithm, case_index) in [("linear", "linear_regression", 0), ("logistic", "logistic_regression", 1)] {
+        let shard = finite_shard(tree_cases()[case_index].3);
         let model = fit(algorithm, json!({"l2": 0.01}), &schema, &shard);
         cases.add(name, &artifact(&schema, model.clone(), false), &shard);
         models.insert(name, (model, shard));
     }
     let results = cases.run();
     let expected = |name: &str| models[name].0.predict(&schema, &models[name].1, 0..ROWS);
-    close("linear", &numbers(&results["linear"], "prediction"), &expected("linear"), 1e-12, 0.1);
+    assert_close("linear", &numbers(&results["linear"], "prediction"), &expected("linear"), 1e-12, 0.1);
     let both: Vec<f64> = expected("logistic").iter().flat_map(|p| [1.0 - p, *p]).collect();
-    close("logistic", &numbers(&results["logistic"], "probabilities"), &both, 1e-12, 0.1);
-    check_classes("many", &results["many"], &lines.classes, &softmax.predict(&lines, &many, 0..ROWS));
+    assert_close("logistic", &numbers(&results["logistic"], "probabilities"), &both, 1e-12, 0.1);
+    check_classes("many", &results["many"], &multiclass_schema.classes, &softmax.predict(&multiclass_schema, &many, 0..ROWS));
 }
 
 #[test]
 fn networks_predict_the_same_in_another_runtime() {
-    let (mut cases, mut models) = (Cases::new(), BTreeMap::new());
-    for (name, task, activation, of) in
+    let (mut cases, mut models) = (OnnxCases::new(), BTreeMap::new());
+    for (name, task, activation, case_index) in
         [("regression", "regression", "tanh", 0), ("binary", "binary", "gelu", 1), ("many", "multiclass", "relu", 6)]
     {
-        let (schema, shard) = (schema_of(name), finite(trees()[of].3));
+        let (schema, shard) = (schema_of(name), finite_shard(tree_cases()[case_index].3));
         let params = json!({"task": task, "activation": activation, "hidden": [20, 10], "epochs": 3, "learning_rate": 0.01});
         let model = fit("mlp", params, &schema, &shard);
         cases.add(name, &artifact(&schema, model.clone(), false), &shard);
@@ -368,34 +379,35 @@ fn networks_predict_the_same_in_another_runtime() {
     for (name, (schema, model, shard)) in &models {
         let expected = model.predict(schema, shard, 0..ROWS);
         match model.task() {
-            Task::Regression => close(name, &numbers(&results[*name], "prediction"), &expected, 1e-5, 0.1),
+            PredictionTask::Regression => assert_close(name, &numbers(&results[*name], "prediction"), &expected, 1e-5, 0.1),
             _ => check_classes(name, &results[*name], &schema.classes, &expected),
         }
     }
 }
 
 #[test]
-fn what_cannot_be_exported_is_refused() {
-    let hashed = Feature { name: "words".into(), kind: FeatureKind::Sparse { width: 2 } };
-    let schema = Schema { features: vec![hashed], classes: Vec::new() };
-    let model = sheaf_learn::model::LinearModel { task: Task::Regression, intercept: 0.0, coefficients: vec![1.0, 2.0] };
+fn hashed_features_cannot_be_exported() {
+    let hashed = EncodedFeature { name: "words".into(), kind: FeatureKind::Sparse { width: 2 } };
+    let schema = EncodedSchema { features: vec![hashed], classes: Vec::new() };
+    let model =
+        sheaf_learn::model::LinearModel { task: PredictionTask::Regression, intercept: 0.0, coefficients: vec![1.0, 2.0] };
     let error = onnx::export(&artifact(&schema, Model::Linear(model), false)).unwrap_err().to_string();
     assert!(error.contains("feature `words` is hashed") && error.contains("one_hot"), "{error}");
 }
 
 #[test]
-fn calibration_and_threshold_go_along() {
+fn calibration_and_threshold_are_exported() {
     let (schema, shard) = (schema(), shard(|score, noise| f64::from(u8::from(score + noise > 1.2))));
     let trees = fit("gradient_boosting", json!({"objective": "binary", "trees": 20}), &schema, &shard);
-    let steps = Calibration::Isotonic(vec![(0.2, 0.05), (0.3, 0.05), (0.5, 0.4), (0.8, 0.9)]);
-    let models = [("isotonic", steps), ("platt", Calibration::Platt { slope: 1.7, intercept: -0.4 })];
-    let models = models.map(|(name, calibration)| (name, decided(&trees, Some(calibration), 0.2)));
-    let mut cases = Cases::new();
+    let steps = ProbabilityCalibration::Isotonic(vec![(0.2, 0.05), (0.3, 0.05), (0.5, 0.4), (0.8, 0.9)]);
+    let models = [("isotonic", steps), ("platt", ProbabilityCalibration::Platt { slope: 1.7, intercept: -0.4 })];
+    let models = models.map(|(name, calibration)| (name, with_calibration_and_threshold(&trees, Some(calibration), 0.2)));
+    let mut cases = OnnxCases::new();
     models.iter().for_each(|(name, model)| cases.add(name, &artifact(&schema, model.clone(), false), &shard));
     let results = cases.run();
     for (name, model) in models {
         let expected = model.predict(&schema, &shard, 0..ROWS);
-        close(
+        assert_close(
             name,
             &numbers(&results[name], "probabilities"),
             &expected.iter().flat_map(|p| [1.0 - p, *p]).collect::<Vec<_>>(),

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use arrow::datatypes::{DataType, TimeUnit};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use sheaf_tests::{Sheaf, pages};
+use sheaf_tests::{SheafRunner, doc_commands};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
@@ -26,14 +26,14 @@ fn sales(rows: usize, has_price: bool) -> String {
 fn the_page_on_own_data_ends_in_predictions() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    pages::install(PROGRAM, folder);
+    doc_commands::install_binary(PROGRAM, folder);
     std::fs::write(folder.join("sales.csv"), sales(600, true)).unwrap();
     std::fs::write(folder.join("new.csv"), sales(40, false)).unwrap();
-    let lines = pages::commands(include_str!("../../docs/guides/own-data.md"), "# Your own data");
+    let lines = doc_commands::extract_commands(include_str!("../../docs/guides/own-data.md"), "# Your own data");
     assert!(lines.len() > 5, "{lines:#?}");
     let mut last = String::new();
     for line in &lines {
-        let output = pages::shell(folder, line).output().unwrap();
+        let output = doc_commands::shell_command(folder, line).output().unwrap();
         assert!(output.status.success(), "`{line}`:\n{}", String::from_utf8_lossy(&output.stderr));
         last = String::from_utf8(output.stdout).unwrap();
     }
@@ -41,8 +41,8 @@ fn the_page_on_own_data_ends_in_predictions() {
 }
 
 #[test]
-fn what_is_proposed_for_several_tables_runs_as_it_stands() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn generated_job_for_several_tables_runs_unchanged() {
+    let sheaf = SheafRunner::new(PROGRAM);
     let mut orders = String::new();
     let mut customers = String::from("[");
     for n in 0..900 {
@@ -76,13 +76,13 @@ fn what_is_proposed_for_several_tables_runs_as_it_stands() {
     assert_eq!(result["rows"]["prepared"], 900, "{result:#}");
     assert!(result["metrics"]["test"]["auc"].as_f64().unwrap() > 0.9, "{result:#}");
     let again = sheaf.run(&["init", "customers.json"]);
-    assert!(again.stderr.contains("job.yaml is there already"), "{again:?}");
+    assert!(again.stderr.contains("job.yaml already exists"), "{again:?}");
     let unknown = sheaf.run(&["init", "customers.json", "--target", "visit", "--to", "-"]);
-    assert!(unknown.stderr.contains("has no column `visit`; it has: customer_id, visits"), "{unknown:?}");
+    assert!(unknown.stderr.contains("has no column `visit`; available columns: customer_id, visits"), "{unknown:?}");
 }
 
 #[test]
-fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
+fn generated_jobs_for_ten_kinds_of_tables_run_unchanged() {
     /// The file name, its header, a function that generates a row, and a fragment expected in the output of `sheaf
     /// init`.
     type Case = (&'static str, &'static str, fn(usize) -> String, &'static str);
@@ -99,7 +99,7 @@ fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
         ("parted/shop=a/1.csv", "x,price", |n| format!("{},{n}.5", n % 7), "120 rows, 3 columns"),
     ];
     for (file, header, row, expected) in cases {
-        let sheaf = Sheaf::new(PROGRAM);
+        let sheaf = SheafRunner::new(PROGRAM);
         sheaf.write(file, &format!("{header}\n{}\n", (0..120).map(row).collect::<Vec<_>>().join("\n")));
         let proposed = sheaf.run(&["init", file.split('/').next().unwrap()]).succeeded().stdout;
         assert!(proposed.contains(expected), "{expected}\n{proposed}");
@@ -109,15 +109,15 @@ fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
 
 /// The file is a typical German spreadsheet export: a title line, windows-1252, semicolons and decimal commas.
 #[test]
-fn hints_lead_from_an_odd_file_to_its_job() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn error_hints_suggest_the_options_for_an_unusual_csv_file() {
+    let sheaf = SheafRunner::new(PROGRAM);
     let rows: String = (0..120).map(|n| format!("Graz;{};{n},5\r\n", n % 7)).collect();
     let bytes = [b"Sales of 2026\r\n\r\nOrt;Gr\xf6\xdfe;price\r\n", rows.as_bytes()].concat();
     std::fs::write(sheaf.folder().join("sales.csv"), bytes).unwrap();
     let mut init = vec!["init", "sales.csv", "--target", "price"];
     for hint in [["--skip", "2"], ["--encoding", "windows-1252"]] {
-        let refused = sheaf.run(&init).stderr;
-        assert!(refused.contains(&hint.join(" ")), "{refused}");
+        let error = sheaf.run(&init).stderr;
+        assert!(error.contains(&hint.join(" ")), "{error}");
         init.extend(hint);
     }
     let proposed = sheaf.run(&init).succeeded().stdout;
@@ -128,7 +128,7 @@ fn hints_lead_from_an_odd_file_to_its_job() {
 
 #[test]
 fn times_from_year_1_to_9999_are_written_as_microseconds() {
-    let sheaf = Sheaf::new(PROGRAM);
+    let sheaf = SheafRunner::new(PROGRAM);
     sheaf.write("t.csv", "id,seen\n1,0001-01-05T10:00:00.123456Z\n2,9999-12-31T00:00:00Z\n");
     sheaf.write("job.yaml", "version: 1\nname: times\ntables: {t: t.csv}\nwrite: {prepared: out/}\n");
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
@@ -144,9 +144,9 @@ fn times_from_year_1_to_9999_are_written_as_microseconds() {
 }
 
 #[test]
-fn times_of_text_are_written_as_microseconds_unless_a_digit_would_be_lost() {
+fn csv_timestamps_are_written_as_microseconds_unless_precision_would_be_lost() {
     for (digits, unit) in [("123456", TimeUnit::Microsecond), ("123456789", TimeUnit::Nanosecond)] {
-        let sheaf = Sheaf::new(PROGRAM);
+        let sheaf = SheafRunner::new(PROGRAM);
         sheaf.write(
             "t.csv",
             &format!("seen,x,y\n1969-01-05T10:00:00.{digits}Z,1,2\n2026-01-01T00:00:00Z,2,5\n2026-01-02T00:00:00Z,3,6\n"),

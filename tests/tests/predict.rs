@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use arrow::array::{Array, Float64Array, Int64Array};
-use sheaf_tests::results::batches;
-use sheaf_tests::{Sheaf, write_parts};
+use sheaf_tests::results::read_batches;
+use sheaf_tests::{SheafRunner, write_parts};
 
 const JOB: &str = "version: 1
 name: scored
@@ -24,8 +24,8 @@ train: {algorithm: logistic_regression, l2: 0.001}
 publish: {model: scored, alias: candidate}
 ";
 
-fn trained() -> Sheaf {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn trained() -> SheafRunner {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     write_parts(&sheaf.folder().join("data"), 7, 3000);
     write_parts(&sheaf.folder().join("new"), 8, 2000);
     sheaf.write("job.yaml", JOB);
@@ -36,7 +36,7 @@ fn trained() -> Sheaf {
 /// Returns the ID and the bits of the probability of every row, with files in name order.
 fn scores(folder: &Path) -> Vec<(i64, u64)> {
     let mut out = Vec::new();
-    for batch in batches(folder) {
+    for batch in read_batches(folder) {
         let ids = batch.column_by_name("id").unwrap().as_any().downcast_ref::<Int64Array>().unwrap().clone();
         let values = batch.column_by_name("probability").unwrap().as_any().downcast_ref::<Float64Array>().unwrap().clone();
         out.extend((0..ids.len()).map(|i| (ids.value(i), values.value(i).to_bits())));
@@ -45,7 +45,7 @@ fn scores(folder: &Path) -> Vec<(i64, u64)> {
 }
 
 #[test]
-fn cluster_and_local_give_the_same_bits() {
+fn cluster_and_local_predictions_are_identical() {
     let sheaf = trained();
     let score = |to: &str, more: &[&str]| {
         let mut arguments = vec!["predict", "scored@latest", "--table", "rows=new/", "--to", to, "--quiet", "-o", "json"];
@@ -65,15 +65,15 @@ fn cluster_and_local_give_the_same_bits() {
 }
 
 #[test]
-fn rows_that_are_prepared_already_skip_the_prepare() {
+fn prepared_input_skips_the_prepare_query() {
     let sheaf = trained();
     let run = |arguments: &[&str]| sheaf.run(arguments).succeeded();
     run(&["predict", "scored@1", "--input", "new/", "--to", "all", "--quiet"]);
     run(&["predict", "scored@candidate", "--table", "rows=new/", "--to", "kept", "--quiet"]);
     let all = scores(&sheaf.folder().join("all"));
-    let kept = scores(&sheaf.folder().join("kept"));
+    let filtered = scores(&sheaf.folder().join("kept"));
     assert_eq!(all.len(), 2000);
-    assert!(kept.len() < all.len() && kept.iter().all(|row| all.contains(row)));
+    assert!(filtered.len() < all.len() && filtered.iter().all(|row| all.contains(row)));
 }
 
 #[test]
@@ -83,14 +83,14 @@ fn only_the_same_model_replaces_its_predictions() {
     predict("out").succeeded();
     predict("out").succeeded();
     sheaf.write("mine/notes.txt", "keep me");
-    let refused = predict("mine");
-    assert_eq!(refused.code, 2, "{refused:?}");
-    assert!(refused.stderr.contains("not replaced"), "{refused:?}");
+    let rejected = predict("mine");
+    assert_eq!(rejected.code, 2, "{rejected:?}");
+    assert!(rejected.stderr.contains("cannot overwrite"), "{rejected:?}");
     assert_eq!(std::fs::read_to_string(sheaf.folder().join("mine/notes.txt")).unwrap(), "keep me");
 }
 
 #[test]
-fn what_cannot_be_scored_is_said() {
+fn unknown_models_and_tables_are_rejected() {
     let sheaf = trained();
     let run = |arguments: &[&str]| sheaf.run(arguments);
     let missing = run(&["predict", "nobody@latest", "--input", "new/", "--to", "out"]);

@@ -6,39 +6,39 @@
 
 use std::time::Instant;
 
-use sheaf_tests::matrix::{Case, Figures, prepare};
+use sheaf_tests::matrix::{ScenarioConfig, ScenarioMeasurements, prepare};
 
-fn short(row: fn(&Case) -> Figures) {
+fn run_short(row: fn(&ScenarioConfig) -> ScenarioMeasurements) {
     let began = Instant::now();
-    let figures = row(&Case::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
-    figures.iter().for_each(|figure| println!("{figure}"));
+    let measurements = row(&ScenarioConfig::short(env!("CARGO_BIN_EXE_sheaf-under-test")));
+    measurements.iter().for_each(|measurement| println!("{measurement}"));
     println!("{}: {:.1} s", std::thread::current().name().unwrap_or_default(), began.elapsed().as_secs_f64());
 }
 
 #[test]
-fn a_worker_killed_before_and_after_it_has_written_what_others_read() {
-    short(prepare::killed_around_exchange);
+fn a_worker_killed_before_and_after_writing_shuffle_data() {
+    run_short(prepare::killed_around_shuffle);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn a_coordinator_killed_while_rows_are_prepared() {
-    short(prepare::coordinator_killed_in_prepare);
+    run_short(prepare::coordinator_killed_in_prepare);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn a_worker_killed_again_and_again_while_rows_are_prepared() {
-    short(prepare::killed_while_preparing);
+fn a_worker_killed_repeatedly_while_rows_are_prepared() {
+    run_short(prepare::killed_while_preparing);
 }
 
 #[test]
-fn a_query_that_is_cancelled_stops_and_gives_its_memory_back() {
-    short(prepare::cancelled);
+fn a_canceled_query_stops_and_releases_its_memory() {
+    run_short(prepare::query_cancellation);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn a_join_of_more_than_the_workers_memory() {
-    short(prepare::larger_than_memory);
+fn a_join_larger_than_the_workers_memory() {
+    run_short(prepare::larger_than_memory);
 }

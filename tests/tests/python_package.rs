@@ -4,59 +4,59 @@
 use std::path::Path;
 use std::process::Command;
 
-use sheaf_tests::python::notebook;
+use sheaf_tests::python::notebook_python;
 
 fn passes(module: &str) {
     let package = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("python");
-    let mut tests = Command::new(notebook());
+    let mut tests = Command::new(notebook_python());
     tests.args(["-m", "unittest", module]).current_dir(package.join("tests"));
     // Bytecode is cached outside the source tree. Without a cache, every test would compile pandas and scikit-learn again.
     let bytecode = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pycache");
     tests.env("PYTHONPATH", &package).env("PYTHONPYCACHEPREFIX", bytecode).env_remove("PYTHONDONTWRITEBYTECODE");
     tests.env("SHEAF_PROGRAM", env!("CARGO_BIN_EXE_sheaf-under-test"));
     let output = tests.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("\nOK"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(stderr.contains("\nOK"), "{stderr}");
 }
 
 #[test]
-fn frames_jobs_models_and_questions() {
+fn data_frames_jobs_models_and_queries() {
     passes("test_sheaf");
 }
 
 #[test]
-fn the_page_word_for_word() {
+fn documentation_examples_run() {
     passes("test_pages");
 }
 
 #[test]
-fn served_to_the_clients_of_others() {
+fn serving_works_with_third_party_clients() {
     passes("test_serving");
 }
 
 #[test]
-fn drift_beside_scipy() {
+fn drift_metrics_match_scipy() {
     passes("test_monitoring");
 }
 
 #[test]
-fn runs_in_mlflow() {
+fn mlflow_integration() {
     passes("test_mlflow");
 }
 
 #[test]
-fn estimators_among_those_of_scikit_learn() {
+fn estimators_interoperate_with_scikit_learn() {
     passes("test_estimators");
 }
 
 #[test]
-fn searches_beside_scikit_learn() {
+fn hyperparameter_searches_match_scikit_learn() {
     passes("test_tuning");
 }
 
 #[test]
-fn decisions_slices_and_intervals_beside_scikit_learn_fairlearn_and_scipy() {
+fn decisions_slices_and_intervals_match_scikit_learn_fairlearn_and_scipy() {
     passes("test_evaluation");
 }
 

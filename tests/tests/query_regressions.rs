@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use sheaf_tests::queries::duckdb::DuckDb;
-use sheaf_tests::queries::plain;
 use sheaf_tests::queries::regression::RegressionCase;
+use sheaf_tests::queries::stock_datafusion;
 
 /// Runs every case in one directory of `tests/regressions`, which must hold at least `at_least` cases.
 fn check_cases(topic: &str, at_least: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(topic);
     let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let cases = plain::names(&folder);
+    let cases = stock_datafusion::list_tables(&folder);
     assert!(cases.len() >= at_least, "cases are missing in {}: {cases:?}", folder.display());
     let mut duckdb = DuckDb::start();
     let folders = cases.iter().map(|name| folder.join(name));

@@ -4,37 +4,46 @@
 
 use std::path::PathBuf;
 
-use sheaf_tests::Shape;
-use sheaf_tests::queries::gate::{self, Options};
+use sheaf_tests::ClusterShape;
+use sheaf_tests::queries::differential::{self, DifferentialOptions};
 use sheaf_tests::queries::random::FIRST_PATTERN;
 
 /// Runs `count` queries of one seed from number `first` on, each in one process and on one of the clusters.
-fn compare_with_duckdb(first: u64, count: u64, shapes: &[Shape]) {
+fn compare_with_duckdb(first: u64, count: u64, shapes: &[ClusterShape]) {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_sheaf-under-test"));
-    let options = Options { program, seed: 1, first, count, shapes: shapes.to_vec(), spread: true, reduced: 3, save_to: None };
-    let report = gate::run(&options);
+    let options = DifferentialOptions {
+        program,
+        seed: 1,
+        first,
+        count,
+        shapes: shapes.to_vec(),
+        spread: true,
+        max_minimized: 3,
+        save_to: None,
+    };
+    let report = differential::run_differential_test(&options);
     println!("{report}");
-    report.verdict().unwrap();
+    report.check().unwrap();
 }
 
 #[test]
 fn forty_random_queries_match_duckdb_on_one_and_three_workers() {
-    compare_with_duckdb(0, 40, &Shape::two());
+    compare_with_duckdb(0, 40, &ClusterShape::contrasting_pair());
 }
 
 #[test]
 #[ignore = "full tier"]
 fn three_hundred_random_queries_match_duckdb_on_every_cluster_shape() {
-    compare_with_duckdb(0, 300, &Shape::all());
+    compare_with_duckdb(0, 300, &ClusterShape::all());
 }
 
 #[test]
 fn twenty_query_patterns_match_duckdb_on_one_and_three_workers() {
-    compare_with_duckdb(FIRST_PATTERN, 20, &Shape::two());
+    compare_with_duckdb(FIRST_PATTERN, 20, &ClusterShape::contrasting_pair());
 }
 
 #[test]
 #[ignore = "full tier"]
 fn two_hundred_query_patterns_match_duckdb_on_every_cluster_shape() {
-    compare_with_duckdb(FIRST_PATTERN, 200, &Shape::all());
+    compare_with_duckdb(FIRST_PATTERN, 200, &ClusterShape::all());
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
+use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
@@ -18,17 +18,22 @@ train: {algorithm: gradient_boosting, task: binary, trees: 12, max_leaves: 40, m
 ";
 
 #[test]
-fn trees_of_owners_survive_a_kill_a_join_and_a_new_coordinator() {
+fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
     let write_job = |folder: &Path| {
         write_parts(&folder.join("data"), 11, 9_000);
         std::fs::write(folder.join("job.yaml"), JOB).expect("the directory is writable");
     };
-    let alone = Sheaf::new(PROGRAM);
-    write_job(alone.folder());
-    let undisturbed = alone.run_job("job.yaml", "store", &["--workers", "1"]).sha256();
-    let setup = Setup::workers(2).slow().coordinator(&["--checkpoint-every", "200ms", "--reduce-scatter", "always"]);
-    let mut cluster = Cluster::start(Path::new(PROGRAM), setup);
-    cluster.announce(&["computed again", "reduce-scatter failed twice"]);
+    let embedded = SheafRunner::new(PROGRAM);
+    write_job(embedded.folder());
+    let undisturbed = embedded.run_job("job.yaml", "store", &["--workers", "1"]).sha256();
+    let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&[
+        "--checkpoint-every",
+        "200ms",
+        "--reduce-scatter",
+        "always",
+    ]);
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    cluster.allow_warnings(&["computed again", "reduce-scatter failed twice"]);
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.

@@ -8,17 +8,17 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use sheaf_tests::Sheaf;
+use sheaf_tests::SheafRunner;
 
 /// The tolerance for coefficients, on the scale of standardized features.
-const LIMIT: f64 = 1e-6;
+const TOLERANCE: f64 = 1e-6;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-fn sheaf() -> Sheaf {
-    Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
+fn sheaf() -> SheafRunner {
+    SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
 }
 
 /// Reads a numeric CSV file and returns its header and rows.
@@ -30,13 +30,13 @@ fn read_csv(path: &Path) -> (Vec<String>, Vec<Vec<f64>>) {
     (header, rows)
 }
 
-fn deviation(rows: &[Vec<f64>], column: usize) -> f64 {
+fn standard_deviation(rows: &[Vec<f64>], column: usize) -> f64 {
     let n = rows.len() as f64;
     let mean = rows.iter().map(|r| r[column]).sum::<f64>() / n;
     (rows.iter().map(|r| (r[column] - mean).powi(2)).sum::<f64>() / n).sqrt()
 }
 
-fn agrees(case: &Value) {
+fn assert_matches_reference(case: &Value) {
     let sheaf = sheaf();
     let file = case["data"].as_str().unwrap();
     let (header, rows) = read_csv(&root().join(file));
@@ -54,8 +54,8 @@ fn agrees(case: &Value) {
     for (column, expected) in case["coefficients"].as_array().unwrap().iter().enumerate() {
         let name = &header[column];
         let found = shown["coefficients"][name].as_f64().unwrap_or_else(|| panic!("no coefficient of {name} in {shown}"));
-        let error = (found - expected.as_f64().unwrap()).abs() * deviation(&rows, column);
-        assert!(error < LIMIT, "{job}: {name} is {found}, not {expected} ({error:e} off)");
+        let error = (found - expected.as_f64().unwrap()).abs() * standard_deviation(&rows, column);
+        assert!(error < TOLERANCE, "{job}: {name} is {found}, not {expected} ({error:e} off)");
     }
 }
 
@@ -74,7 +74,7 @@ fn fits_agree_with_scikit_learn() {
     let cases = reference["cases"].as_array().unwrap().iter().filter(|c| c["weights"].is_null());
     let chosen: Vec<&Value> = cases.filter(|c| wanted.contains(&c["params"].to_string().as_str())).collect();
     assert!(chosen.len() >= 6, "only {} cases", chosen.len());
-    chosen.into_iter().for_each(agrees);
+    chosen.into_iter().for_each(assert_matches_reference);
 }
 
 #[test]

@@ -1,116 +1,128 @@
 //! Security: authorization of every gRPC method for every kind of caller, certificates, join tokens and renewal.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod gate;
+mod harness;
 mod processes;
 mod queries;
 
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-use gate::{DAY, Gate, call, every_method, files_of, unix_now};
+use harness::{DAY, SecuredCoordinator, call, every_method, issue_tls_files, unix_now};
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
-use sheaf_records::exit::Exit;
-use sheaf_runtime::auth::{Access, Role, allowed};
-use sheaf_runtime::connect::{Channel, ConnectError, Target, Trust, connect, connect_to_join, join};
-use sheaf_runtime::pki::{Authority, Token};
-use sheaf_runtime::secret::Secret;
-use sheaf_runtime::tls::{Leaf, TlsFiles, read_certificates};
-use sheaf_tests::cluster::{Cluster, Launch, Setup};
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::auth::{MethodAccess, PeerRole, find_access};
+use sheaf_runtime::connect::{
+    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_to_join, join,
+};
+use sheaf_runtime::pki::{CertificateAuthority, JoinToken};
+use sheaf_runtime::secret::ClusterSecret;
+use sheaf_runtime::tls::{CertificateInfo, TlsFiles, read_certificates};
+use sheaf_tests::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 use tonic::Code;
 
 /// The prefix of the methods that workers serve. The coordinator serves all others.
 const PEER_SERVICE: &str = "/sheaf.v1.PeerService/";
 
 /// Calls every method as a caller with these roles, and compares the outcome with the access control table.
-async fn check_every_method(channel: &Channel, roles: &[Role], who: &str) {
+async fn check_every_method(channel: &ClusterChannel, roles: &[PeerRole], caller: &str) {
     for method in every_method() {
         let code = call(channel, method).await;
-        let refused = matches!(code, Code::Unauthenticated | Code::PermissionDenied);
-        let may = match allowed(method).unwrap() {
-            Access::Open => true,
-            Access::Roles(wanted) => wanted.iter().any(|role| roles.contains(role)),
+        let denied = matches!(code, Code::Unauthenticated | Code::PermissionDenied);
+        let is_allowed = match find_access(method).unwrap() {
+            MethodAccess::Open => true,
+            MethodAccess::Roles(wanted) => wanted.iter().any(|role| roles.contains(role)),
         };
-        assert_eq!(refused, !may, "{method} by {who}: {code:?}");
-        let is_elsewhere = may && method.starts_with(PEER_SERVICE);
+        assert_eq!(denied, !is_allowed, "{method} by {caller}: {code:?}");
+        let is_elsewhere = is_allowed && method.starts_with(PEER_SERVICE);
         assert_eq!(code == Code::Unimplemented, is_elsewhere, "{method} is served by the wrong process: {code:?}");
     }
     for unknown in ["/sheaf.v1.JobService/DropEverything", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/"] {
         let code = call(channel, unknown).await;
-        assert!(matches!(code, Code::Unauthenticated | Code::PermissionDenied), "{unknown} by {who}: {code:?}");
+        assert!(matches!(code, Code::Unauthenticated | Code::PermissionDenied), "{unknown} by {caller}: {code:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_method_asks_for_a_certificate_with_its_role() {
-    let gate = Gate::tls().await;
-    for role in Role::ALL {
-        let channel = connect(&gate.target(*role, DAY)).await.unwrap();
+async fn every_method_requires_a_certificate_with_its_role() {
+    let coordinator = SecuredCoordinator::tls().await;
+    for role in PeerRole::ALL {
+        let channel = connect(&coordinator.target(*role, DAY)).await.unwrap();
         check_every_method(&channel, &[*role], role.name()).await;
     }
-    let stranger = connect_to_join(&gate.address(), &gate.authority.fingerprint()).await.unwrap();
-    check_every_method(&stranger, &[], "a peer without a certificate").await;
-    gate.stop().await;
+    let anonymous = connect_to_join(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
+    check_every_method(&anonymous, &[], "a peer without a certificate").await;
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_foreign_certificate_gets_no_connection() {
-    let gate = Gate::tls().await;
+async fn certificate_from_another_authority_is_rejected() {
+    let coordinator = SecuredCoordinator::tls().await;
     let elsewhere = tempfile::tempdir().unwrap();
-    let other = Authority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
-    for role in Role::ALL {
-        let mut files = files_of(&other, elsewhere.path(), *role, DAY);
+    let other = CertificateAuthority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
+    for role in PeerRole::ALL {
+        let mut files = issue_tls_files(&other, elsewhere.path(), *role, DAY);
         // Make the client trust this cluster too, so that the rejection can only come from the server.
-        std::fs::write(&files.ca, format!("{}{}", other.pem(), gate.authority.pem())).unwrap();
-        let foreign = Target { address: gate.address(), trust: Trust::Tls(files.clone()) };
-        let error = connect(&foreign).await.unwrap_err();
+        std::fs::write(&files.ca, format!("{}{}", other.pem(), coordinator.authority.pem())).unwrap();
+        let target = ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(files.clone()) };
+        let error = connect(&target).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
-        assert!(error.to_string().contains("this certificate is of another authority than the cluster's"), "{error}");
-        assert_eq!((error.exit(), error.retry()), (Exit::Denied, false));
+        assert!(
+            error.to_string().contains("the client certificate was not issued by the cluster's certificate authority"),
+            "{error}"
+        );
+        assert_eq!((error.exit(), error.is_retryable()), (ExitReason::Denied, false));
         // Conversely, a client that only trusts the other CA rejects this cluster.
         files.ca = elsewhere.path().join("pki/ca.pem");
-        let error = connect(&Target { address: gate.address(), trust: Trust::Tls(files) }).await.unwrap_err();
+        let error = connect(&ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(files) })
+            .await
+            .unwrap_err();
         assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     }
     // Enrollment fails if the pinned fingerprint belongs to another CA.
-    let error = connect_to_join(&gate.address(), &other.fingerprint()).await.unwrap_err();
+    let error = connect_to_join(&coordinator.address(), &other.fingerprint()).await.unwrap_err();
     assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
-    gate.stop().await;
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_loopback_the_secret_opens_and_a_roles_secret_opens_that_role() {
-    let (gate, secret) = Gate::secret().await;
-    let target = |secret: Secret| Target { address: gate.address(), trust: Trust::Secret(secret) };
+async fn cluster_secret_grants_all_roles_and_role_secret_grants_one() {
+    let (coordinator, secret) = SecuredCoordinator::secret().await;
+    let target =
+        |secret: ClusterSecret| ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Secret(secret) };
     let channel = connect(&target(secret.clone())).await.unwrap();
-    check_every_method(&channel, Role::ALL, "a holder of the secret").await;
-    for role in Role::ALL {
-        let channel = connect(&target(secret.of(*role))).await.unwrap();
+    check_every_method(&channel, PeerRole::ALL, "a holder of the secret").await;
+    for role in PeerRole::ALL {
+        let channel = connect(&target(secret.for_role(*role))).await.unwrap();
         check_every_method(&channel, &[*role], role.name()).await;
     }
-    let stranger = connect(&target(Secret::generate().unwrap())).await.unwrap();
-    check_every_method(&stranger, &[], "a caller with a wrong secret").await;
-    gate.stop().await;
+    let wrong_secret = connect(&target(ClusterSecret::generate().unwrap())).await.unwrap();
+    check_every_method(&wrong_secret, &[], "a caller with a wrong secret").await;
+    coordinator.stop().await;
 }
 
 #[test]
 fn a_worker_serves_partials_only_to_workers() {
-    let mut cluster = Cluster::start(env!("CARGO_BIN_EXE_sheaf-under-test").as_ref(), Setup::workers(1));
+    let mut cluster = TestCluster::start(env!("CARGO_BIN_EXE_sheaf-under-test").as_ref(), ClusterOptions::workers(1));
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    cluster.start_worker_with(2, Launch { arguments: vec!["--listen".to_owned(), address.clone()], ..Launch::default() });
-    cluster.announce(&["call refused"]);
+    cluster.start_worker_with(
+        2,
+        WorkerLaunchOptions { arguments: vec!["--listen".to_owned(), address.clone()], ..WorkerLaunchOptions::default() },
+    );
+    cluster.allow_warnings(&["call rejected"]);
     cluster.wait_joined(2);
     let methods: Vec<&str> = every_method().into_iter().filter(|method| method.starts_with(PEER_SERVICE)).collect();
     assert_eq!(methods.len(), 2);
     let callers = [
-        (cluster.derive_secret(Role::Worker), true),
-        (cluster.derive_secret(Role::Client), false),
-        (Secret::generate().unwrap(), false),
+        (cluster.derive_secret(PeerRole::Worker), true),
+        (cluster.derive_secret(PeerRole::Client), false),
+        (ClusterSecret::generate().unwrap(), false),
     ];
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for (secret, is_allowed) in callers {
-            let channel = connect(&Target { address: address.clone(), trust: Trust::Secret(secret) }).await.unwrap();
+            let channel =
+                connect(&ConnectionTarget { address: address.clone(), trust: ClusterCredentials::Secret(secret) }).await.unwrap();
             for &method in &methods {
                 let code = call(&channel, method).await;
                 assert_eq!(matches!(code, Code::Unauthenticated | Code::PermissionDenied), !is_allowed, "{method}: {code:?}");
@@ -124,18 +136,21 @@ fn a_worker_serves_partials_only_to_workers() {
 #[tokio::test]
 async fn a_secret_does_not_leave_this_machine() {
     // This address is reserved for documentation. The error occurs before any packet is sent.
-    let target = Target { address: "192.0.2.1:7700".to_owned(), trust: Trust::Secret(Secret::given("canary")) };
+    let target = ConnectionTarget {
+        address: "192.0.2.1:7700".to_owned(),
+        trust: ClusterCredentials::Secret(ClusterSecret::from_text("canary")),
+    };
     let error = connect(&target).await.unwrap_err();
     assert!(matches!(error, ConnectError::NotLoopback { .. }), "{error}");
     assert!(error.to_string().contains("give --tls-ca") && !error.to_string().contains("canary"), "{error}");
     for bad in ["", "host", "host:", ":1", "host:0", "a b:1", "user@host:1", "host:99999"] {
-        let target = Target { address: bad.to_owned(), ..target.clone() };
+        let target = ConnectionTarget { address: bad.to_owned(), ..target.clone() };
         assert!(matches!(connect(&target).await.unwrap_err(), ConnectError::Address(_)), "{bad}");
     }
 }
 
 /// Returns a TLS 1.2 ClientHello, which has no `supported_versions` extension.
-fn old_hello() -> Vec<u8> {
+fn tls12_client_hello() -> Vec<u8> {
     let extensions: &[u8] = &[
         0x00, 0x0a, 0x00, 0x06, 0x00, 0x04, 0x00, 0x1d, 0x00, 0x17, // groups: x25519, P-256
         0x00, 0x0b, 0x00, 0x02, 0x01, 0x00, // point formats
@@ -157,13 +172,13 @@ fn old_hello() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_tls_and_no_tls_are_refused() {
-    let gate = Gate::tls().await;
-    let address = gate.address();
+async fn tls_1_2_and_plaintext_are_rejected() {
+    let coordinator = SecuredCoordinator::tls().await;
+    let address = coordinator.address();
     let alert = tokio::task::spawn_blocking(move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        stream.write_all(&old_hello()).unwrap();
+        stream.write_all(&tls12_client_hello()).unwrap();
         let mut alert = [0; 7];
         stream.read_exact(&mut alert).unwrap();
         alert
@@ -171,48 +186,57 @@ async fn older_tls_and_no_tls_are_refused() {
     // A fatal alert: protocol_version (70).
     assert_eq!(alert.await.unwrap(), [0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 70]);
 
-    let plain = Target { address: gate.address(), trust: Trust::Secret(Secret::given("s")) };
+    let plain =
+        ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Secret(ClusterSecret::from_text("s")) };
     let error = connect(&plain).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
-    assert!(error.to_string().contains("is TLS wanted there"), "{error}");
-    gate.stop().await;
+    // The hint depends on which side times out first.
+    let hints = ["check whether it requires TLS", "check that both sides use TLS"];
+    assert!(hints.iter().any(|hint| error.to_string().contains(hint)), "{error}");
+    coordinator.stop().await;
 
-    let (open, _) = Gate::secret().await;
-    let files = open.files(Role::Client, DAY);
-    let error = connect(&Target { address: open.address(), trust: Trust::Tls(files) }).await.unwrap_err();
+    let (open, _) = SecuredCoordinator::secret().await;
+    let files = open.files(PeerRole::Client, DAY);
+    let error = connect(&ConnectionTarget { address: open.address(), trust: ClusterCredentials::Tls(files) }).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
     open.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_with_the_start_is_said_at_the_start() {
+async fn invalid_tls_options_fail_at_startup() {
     let dir = tempfile::tempdir().unwrap();
-    let started = |options| async { sheaf_coordinator::Coordinator::start(options).await.map(|_| ()).unwrap_err().to_string() };
-    let secret = Trust::Secret(Secret::generate().unwrap());
-    let mut options = gate::options(dir.path(), secret);
+    let start_error =
+        |options| async { sheaf_coordinator::Coordinator::start(options).await.map(|_| ()).unwrap_err().to_string() };
+    let secret = ClusterCredentials::Secret(ClusterSecret::generate().unwrap());
+    let mut options = harness::options(dir.path(), secret);
     options.listen = ([0, 0, 0, 0], 0).into();
-    let text = started(options.clone()).await;
+    let text = start_error(options.clone()).await;
     assert!(text.contains("refusing to listen on 0.0.0.0:0 without TLS") && text.contains("--tls-cert"), "{text}");
     options.listen = ([127, 0, 0, 1], 0).into();
-    options.enrolling = Some(sheaf_runtime::pki::Enrolling::at(dir.path()));
-    assert!(started(options).await.contains("--pki needs TLS"));
+    options.enrolling = Some(sheaf_runtime::pki::EnrollmentOptions::at(dir.path()));
+    assert!(start_error(options).await.contains("--pki requires TLS"));
 
-    let authority = Authority::init(&dir.path().join("pki"), "test", DAY).unwrap();
-    let files = files_of(&authority, dir.path(), Role::Client, DAY);
-    let text = started(gate::options(dir.path(), Trust::Tls(files.clone()))).await;
+    let authority = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap();
+    let files = issue_tls_files(&authority, dir.path(), PeerRole::Client, DAY);
+    let text = start_error(harness::options(dir.path(), ClusterCredentials::Tls(files.clone()))).await;
     assert!(text.contains("is for the role client, not coordinator"), "{text}");
     let absent = TlsFiles { key: dir.path().join("absent.key"), ..files };
-    let text = started(gate::options(dir.path(), Trust::Tls(absent))).await;
+    let text = start_error(harness::options(dir.path(), ClusterCredentials::Tls(absent))).await;
     assert!(text.contains("read the private key") && text.contains("absent.key"), "{text}");
-    let served = files_of(&authority, dir.path(), Role::Coordinator, DAY);
-    let mut options = gate::options(dir.path(), Trust::Tls(served));
+    let served = issue_tls_files(&authority, dir.path(), PeerRole::Coordinator, DAY);
+    let mut options = harness::options(dir.path(), ClusterCredentials::Tls(served));
     options.listen = ([0, 0, 0, 0], 0).into();
     sheaf_coordinator::Coordinator::start(options).await.unwrap().stop().await.unwrap();
 }
 
 /// Calls `EnrollNode` directly and returns the raw response.
-async fn enroll(gate: &Gate, token: &str, request: Vec<u8>, name: &str) -> Result<EnrollNodeResponse, tonic::Status> {
-    let channel = connect_to_join(&gate.address(), &gate.authority.fingerprint()).await.unwrap();
+async fn enroll(
+    coordinator: &SecuredCoordinator,
+    token: &str,
+    request: Vec<u8>,
+    name: &str,
+) -> Result<EnrollNodeResponse, tonic::Status> {
+    let channel = connect_to_join(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
     let request = EnrollNodeRequest { token: token.to_owned(), request, name: name.to_owned() };
     NodeServiceClient::new(channel).enroll_node(request).await.map(tonic::Response::into_inner)
 }
@@ -220,86 +244,88 @@ async fn enroll(gate: &Gate, token: &str, request: Vec<u8>, name: &str) -> Resul
 /// Returns a signing request for a new key. It also asks for a host name and the coordinator role, which must not be
 /// granted.
 fn request() -> Vec<u8> {
-    let mut wishes = rcgen::CertificateParams::new(vec!["coordinator.example".to_owned()]).unwrap();
-    wishes.subject_alt_names.push(rcgen::SanType::URI("sheaf://role/coordinator".try_into().unwrap()));
+    let mut params = rcgen::CertificateParams::new(vec!["coordinator.example".to_owned()]).unwrap();
+    params.subject_alt_names.push(rcgen::SanType::URI("sheaf://role/coordinator".try_into().unwrap()));
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    wishes.serialize_request(&key).unwrap().der().to_vec()
+    params.serialize_request(&key).unwrap().der().to_vec()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_opens_once_for_a_worker_even_through_restarts() {
-    let mut gate = Gate::tls().await;
-    let token = gate.authority.token(Role::Worker, DAY).unwrap();
+async fn join_token_is_single_use_across_restarts() {
+    let mut coordinator = SecuredCoordinator::tls().await;
+    let token = coordinator.authority.token(PeerRole::Worker, DAY).unwrap();
     // An invalid name does not use up the token.
-    let wrong = enroll(&gate, token.expose(), request(), "two words").await.unwrap_err();
+    let wrong = enroll(&coordinator, token.expose(), request(), "two words").await.unwrap_err();
     assert_eq!(wrong.code(), Code::InvalidArgument, "{wrong}");
     let first = request();
-    let answer = enroll(&gate, token.expose(), first.clone(), "w1").await.unwrap();
-    let certificate = gate.dir.path().join("issued.pem");
-    std::fs::write(&certificate, &answer.certificate).unwrap();
-    let leaf = Leaf::read(&read_certificates(&certificate).unwrap()[0]).unwrap();
-    assert_eq!((leaf.name.as_str(), leaf.role, leaf.hosts.len()), ("w1", Some(Role::Worker), 0));
+    let response = enroll(&coordinator, token.expose(), first.clone(), "w1").await.unwrap();
+    let certificate = coordinator.dir.path().join("issued.pem");
+    std::fs::write(&certificate, &response.certificate).unwrap();
+    let leaf = CertificateInfo::read(&read_certificates(&certificate).unwrap()[0]).unwrap();
+    assert_eq!((leaf.name.as_str(), leaf.role, leaf.hosts.len()), ("w1", Some(PeerRole::Worker), 0));
     // The same node may repeat its request, in case the response was lost. Another node with the same token is
     // rejected.
-    enroll(&gate, token.expose(), first.clone(), "w1").await.unwrap();
+    enroll(&coordinator, token.expose(), first.clone(), "w1").await.unwrap();
     for _ in 0..2 {
-        let used = enroll(&gate, token.expose(), request(), "w2").await.unwrap_err();
+        let used = enroll(&coordinator, token.expose(), request(), "w2").await.unwrap_err();
         assert_eq!(used.code(), Code::PermissionDenied);
         assert!(used.message().contains("used already"), "{used}");
-        gate = gate.restart().await;
+        coordinator = coordinator.restart().await;
     }
-    enroll(&gate, token.expose(), first, "w1").await.unwrap();
-    gate.stop().await;
+    enroll(&coordinator, token.expose(), first, "w1").await.unwrap();
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_that_do_not_hold_say_why() {
-    let gate = Gate::tls().await;
+async fn invalid_tokens_are_rejected_with_a_reason() {
+    let coordinator = SecuredCoordinator::tls().await;
     let elsewhere = tempfile::tempdir().unwrap();
-    let other = Authority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
-    let foreign = other.token(Role::Worker, DAY).unwrap();
-    let error = enroll(&gate, foreign.expose(), request(), "w").await.unwrap_err();
+    let other = CertificateAuthority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
+    let other_token = other.token(PeerRole::Worker, DAY).unwrap();
+    let error = enroll(&coordinator, other_token.expose(), request(), "w").await.unwrap_err();
     assert!(error.message().contains("is for another cluster"), "{error}");
     // A real node fails even earlier, because the cluster's CA does not match the fingerprint in the token.
     let path = elsewhere.path().join("token");
-    std::fs::write(&path, foreign.expose()).unwrap();
-    let error = join(&gate.address(), &path, "w", &elsewhere.path().join("state")).await.unwrap_err();
-    assert!(error.to_string().contains("is not trusted") && !error.retry(), "{error}");
+    std::fs::write(&path, other_token.expose()).unwrap();
+    let error = join(&coordinator.address(), &path, "w", &elsewhere.path().join("state")).await.unwrap_err();
+    assert!(error.to_string().contains("is not trusted") && !error.is_retryable(), "{error}");
 
-    let brief = gate.authority.token(Role::Worker, Duration::from_secs(1)).unwrap();
+    let brief = coordinator.authority.token(PeerRole::Worker, Duration::from_secs(1)).unwrap();
     let began = Instant::now();
-    while gate.authority.verify_token(brief.expose()).is_ok() {
+    while coordinator.authority.verify_token(brief.expose()).is_ok() {
         assert!(began.elapsed() < Duration::from_secs(20), "the token does not expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let error = enroll(&gate, brief.expose(), request(), "w").await.unwrap_err();
+    let error = enroll(&coordinator, brief.expose(), request(), "w").await.unwrap_err();
     assert!(error.message().contains("the join token expired") && error.message().contains("make a new one"), "{error}");
-    assert!(Token::read("not a token").unwrap_err().to_string().contains("whole"));
-    let error =
-        enroll(&gate, gate.authority.token(Role::Worker, DAY).unwrap().expose(), b"junk".to_vec(), "w").await.unwrap_err();
+    assert!(JoinToken::read("not a token").unwrap_err().to_string().contains("the complete output"));
+    let error = enroll(&coordinator, coordinator.authority.token(PeerRole::Worker, DAY).unwrap().expose(), b"junk".to_vec(), "w")
+        .await
+        .unwrap_err();
     assert!(error.message().contains("malformed signing request"), "{error}");
-    gate.stop().await;
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_renews_its_certificate_and_goes_on_over_the_same_connection() {
-    let life = Duration::from_secs(12);
-    let gate = Gate::tls_with(life).await;
-    let (token, state) = (gate.dir.path().join("token"), gate.dir.path().join("state"));
-    std::fs::write(&token, gate.authority.token(Role::Worker, DAY).unwrap().expose()).unwrap();
-    let target = join(&gate.address(), &token, "w1", &state).await.unwrap();
+async fn certificate_renewal_keeps_the_connection_alive() {
+    let lifetime = Duration::from_secs(12);
+    let coordinator = SecuredCoordinator::tls_with(lifetime).await;
+    let (token, state) = (coordinator.dir.path().join("token"), coordinator.dir.path().join("state"));
+    std::fs::write(&token, coordinator.authority.token(PeerRole::Worker, DAY).unwrap().expose()).unwrap();
+    let target = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
     // A restart reuses the valid certificate and needs no second token.
-    let first = join(&gate.address(), &token, "w1", &state).await.unwrap();
-    let Trust::Tls(files) = &first.trust else { panic!("no certificate") };
-    let end = || Leaf::read(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
+    let first = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
+    let ClusterCredentials::Tls(files) = &first.trust else { panic!("no certificate") };
+    let end = || CertificateInfo::read(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
     let (issued, channel) = (end(), connect(&target).await.unwrap());
     // Open a second connection with a copy of the certificate, which is not renewed.
-    let copy = TlsFiles { key: gate.dir.path().join("copy.pem"), ..files.clone() };
+    let copy = TlsFiles { key: coordinator.dir.path().join("copy.pem"), ..files.clone() };
     std::fs::copy(&files.key, &copy.key).unwrap();
-    let certificate = gate.dir.path().join("copy-certificate.pem");
+    let certificate = coordinator.dir.path().join("copy-certificate.pem");
     std::fs::copy(&files.certificate, &certificate).unwrap();
-    let idle = Target { address: gate.address(), trust: Trust::Tls(TlsFiles { certificate, ..copy }) };
-    let left = connect(&idle).await.unwrap();
+    let idle =
+        ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(TlsFiles { certificate, ..copy }) };
+    let unrenewed = connect(&idle).await.unwrap();
 
     let began = Instant::now();
     while unix_now() <= issued + 2 {
@@ -308,41 +334,42 @@ async fn a_node_renews_its_certificate_and_goes_on_over_the_same_connection() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(end() > issued, "the certificate was not renewed");
-    assert_eq!(call(&left, "/grpc.health.v1.Health/Check").await, Code::Unavailable, "its certificate has expired");
-    gate.stop().await;
+    assert_eq!(call(&unrenewed, "/grpc.health.v1.Health/Check").await, Code::Unavailable, "its certificate has expired");
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renewed_server_certificate_is_taken_up_without_a_restart() {
-    let gate = Gate::tls().await;
-    let target = gate.target(Role::Client, DAY);
+async fn server_certificate_is_reloaded_without_a_restart() {
+    let coordinator = SecuredCoordinator::tls().await;
+    let target = coordinator.target(PeerRole::Client, DAY);
     connect(&target).await.unwrap();
     // Install a certificate for another host. The next client must see it and reject it.
-    gate.replace_certificate("elsewhere.example");
+    coordinator.replace_certificate("elsewhere.example");
     let error = connect(&target).await.unwrap_err();
     assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     // Invalid files leave the previous certificate in use.
-    gate.replace_certificate("127.0.0.1");
+    coordinator.replace_certificate("127.0.0.1");
     connect(&target).await.unwrap();
-    gate.break_certificate();
+    coordinator.break_certificate();
     connect(&target).await.unwrap();
-    gate.stop().await;
+    coordinator.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_sides_notice_that_the_other_is_cut_off() {
-    let gate = Gate::tls().await;
-    let wire = gate::Wire::to(gate.address()).await;
-    let target = Target { address: wire.address(), ..gate.target(Role::Client, DAY) };
+async fn both_sides_detect_a_network_partition() {
+    let coordinator = SecuredCoordinator::tls().await;
+    let proxy = harness::BlackholeProxy::to(coordinator.address()).await;
+    let target = ConnectionTarget { address: proxy.address(), ..coordinator.target(PeerRole::Client, DAY) };
     let channel = connect(&target).await.unwrap();
-    let mut health = gate::watch_health(&channel).await;
+    let mut health = harness::watch_health(&channel).await;
     assert!(health.message().await.unwrap().is_some());
-    wire.cut();
+    proxy.cut();
     let began = Instant::now();
     let limit = Duration::from_secs(60);
     let client = async { tokio::time::timeout(limit, health.message()).await.expect("the client does not notice").unwrap_err() };
-    let server = async { tokio::time::timeout(limit, wire.server_is_gone()).await.expect("the coordinator does not notice") };
+    let server =
+        async { tokio::time::timeout(limit, proxy.wait_for_server_close()).await.expect("the coordinator does not notice") };
     let (status, ()) = tokio::join!(client, server);
     println!("noticed within {:?}: {status}", began.elapsed());
-    gate.stop().await;
+    coordinator.stop().await;
 }

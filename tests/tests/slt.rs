@@ -19,17 +19,17 @@ use std::time::Instant;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use cluster::{Asking, Distributed};
-use data::{Layout, write_tables};
-use files::Reading;
-use sheaf_dataflow::local::Local;
-use sheaf_dataflow::stores::{StoreOptions, Stores};
-use sheaf_job::Param;
-use sheaf_tests::{Cluster, Setup};
+use cluster::{ClusterBackend, ClusterVariant};
+use data::{SltFileLayout, write_tables};
+use files::FileScriptBackend;
+use sheaf_job::JobParam;
+use sheaf_sql::local::LocalSqlSession;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+use sheaf_tests::{ClusterOptions, TestCluster};
 use sqllogictest::{ColumnType, DB, DBOutput, Runner};
 
 /// A backend that runs the queries of a script.
-trait Engine: Send + Sync {
+trait SqlBackend: Send + Sync {
     /// Returns the schema and rows of a query, or the complete error message that a user would see.
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String>;
 }
@@ -48,9 +48,9 @@ const VIEWS: [(&str, &str); 5] = [
 ];
 
 /// Returns the values of the `$name` parameters.
-fn params() -> [(String, Param); 3] {
+fn params() -> [(String, JobParam); 3] {
     let param = |name: &str, value| (name.to_owned(), value);
-    [param("limit", Param::Float(20.0)), param("shop", Param::Text("north".to_owned())), param("most", Param::Int(3))]
+    [param("limit", JobParam::Float(20.0)), param("shop", JobParam::Text("north".to_owned())), param("most", JobParam::Int(3))]
 }
 
 /// An execution configuration. None of its settings may change a result.
@@ -59,34 +59,39 @@ struct Variant {
     name: &'static str,
     partitions: usize,
     batch_rows: usize,
-    layout: Layout,
+    layout: SltFileLayout,
 }
 
 const VARIANTS: [Variant; 3] = [
-    Variant { name: "one partition", partitions: 1, batch_rows: 8192, layout: Layout::OneFile },
-    Variant { name: "eight partitions, many files, short batches", partitions: 8, batch_rows: 7, layout: Layout::ManyFiles },
-    Variant { name: "three partitions, reversed files", partitions: 3, batch_rows: 64, layout: Layout::Backwards },
+    Variant { name: "one partition", partitions: 1, batch_rows: 8192, layout: SltFileLayout::OneFile },
+    Variant {
+        name: "eight partitions, many files, short batches",
+        partitions: 8,
+        batch_rows: 7,
+        layout: SltFileLayout::ManyFiles,
+    },
+    Variant { name: "three partitions, reversed files", partitions: 3, batch_rows: 64, layout: SltFileLayout::Backwards },
 ];
 
 /// Plans and runs queries in this process.
-struct Single {
-    local: Local,
+struct LocalBackend {
+    local: LocalSqlSession,
     runtime: tokio::runtime::Runtime,
     _folder: tempfile::TempDir,
 }
 
-impl Single {
+impl LocalBackend {
     fn new(variant: Variant) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let options = StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() };
-        let stores = Stores::new(options).unwrap();
+        let stores = StoreRegistry::new(options).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .thread_stack_size(16 << 20)
             .enable_all()
             .build()
             .unwrap();
-        let mut local = Local::new(&stores, variant.partitions, variant.batch_rows, NOW_NS);
+        let mut local = LocalSqlSession::new(&stores, variant.partitions, variant.batch_rows, NOW_NS);
         for (name, files) in write_tables(folder.path(), variant.layout) {
             runtime.block_on(local.table(name, &files)).unwrap();
         }
@@ -96,13 +101,13 @@ impl Single {
     }
 }
 
-impl Engine for Single {
+impl SqlBackend for LocalBackend {
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String> {
         // Use a new thread, because the caller may be inside another runtime. Unoptimized builds also need a larger
         // stack.
         let run = || {
-            let answer = self.runtime.block_on(self.local.run(sql)).map_err(|e| e.to_string())?;
-            Ok((answer.schema, answer.batches))
+            let result = self.runtime.block_on(self.local.run(sql)).map_err(|e| e.to_string())?;
+            Ok((result.schema, result.batches))
         };
         let thread = std::thread::Builder::new().stack_size(16 << 20);
         std::thread::scope(|threads| thread.spawn_scoped(threads, run).unwrap().join().unwrap())
@@ -111,7 +116,7 @@ impl Engine for Single {
 
 /// The column types of an slt file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Column {
+enum SltColumnType {
     Boolean,
     Date,
     Float,
@@ -121,7 +126,7 @@ enum Column {
     Other,
 }
 
-impl Column {
+impl SltColumnType {
     fn of(data_type: &DataType) -> Self {
         match data_type {
             DataType::Boolean => Self::Boolean,
@@ -135,7 +140,7 @@ impl Column {
     }
 }
 
-impl ColumnType for Column {
+impl ColumnType for SltColumnType {
     fn from_char(value: char) -> Option<Self> {
         let all = [Self::Boolean, Self::Date, Self::Float, Self::Integer, Self::Text, Self::Time, Self::Other];
         all.into_iter().find(|c| c.to_char() == value)
@@ -155,25 +160,25 @@ impl ColumnType for Column {
 }
 
 #[derive(Debug)]
-struct Failed(String);
+struct SltError(String);
 
-impl std::fmt::Display for Failed {
+impl std::fmt::Display for SltError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Failed {}
+impl std::error::Error for SltError {}
 
-struct Database(Arc<dyn Engine>);
+struct Database(Arc<dyn SqlBackend>);
 
 impl DB for Database {
-    type Error = Failed;
-    type ColumnType = Column;
+    type Error = SltError;
+    type ColumnType = SltColumnType;
 
-    fn run(&mut self, sql: &str) -> Result<DBOutput<Column>, Failed> {
-        let (schema, batches) = self.0.run(sql).map_err(Failed)?;
-        let types = schema.fields().iter().map(|f| Column::of(f.data_type())).collect();
+    fn run(&mut self, sql: &str) -> Result<DBOutput<SltColumnType>, SltError> {
+        let (schema, batches) = self.0.run(sql).map_err(SltError)?;
+        let types = schema.fields().iter().map(|f| SltColumnType::of(f.data_type())).collect();
         let rows = batches.iter().flat_map(rows).collect();
         Ok(DBOutput::Rows { types, rows })
     }
@@ -205,72 +210,72 @@ fn scripts(folder: &str) -> Vec<PathBuf> {
 }
 
 /// Runs one script on a backend, and returns the failure, if any.
-fn run(engine: &Arc<dyn Engine>, name: &str, file: &Path) -> Option<String> {
-    let mut runner = Runner::new(|| async { Ok(Database(Arc::clone(engine))) });
+fn run(backend: &Arc<dyn SqlBackend>, name: &str, file: &Path) -> Option<String> {
+    let mut runner = Runner::new(|| async { Ok(Database(Arc::clone(backend))) });
     runner.with_column_validator(sqllogictest::strict_column_validator);
     let e = runner.run_file(file).err()?;
     Some(format!("{name}: {}: {}", file.display(), e.display(false)))
 }
 
 /// Runs all scripts on a backend, and returns the failures.
-fn run_all(engine: &Arc<dyn Engine>, name: &str) -> Vec<String> {
-    files().iter().filter_map(|file| run(engine, name, file)).collect()
+fn run_all(backend: &Arc<dyn SqlBackend>, name: &str) -> Vec<String> {
+    files().iter().filter_map(|file| run(backend, name, file)).collect()
 }
 
 #[test]
-fn answers_are_those_of_the_files_however_the_work_is_divided() {
+fn results_match_the_scripts_for_any_partitioning() {
     let files = files();
     assert!(files.len() >= 20, "{files:?}");
     if std::env::var_os("SHEAF_SLT_UPDATE").is_some() {
         return update();
     }
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for variant in VARIANTS {
-        let engine: Arc<dyn Engine> = Arc::new(Single::new(variant));
-        wrong.extend(run_all(&engine, variant.name));
+        let backend: Arc<dyn SqlBackend> = Arc::new(LocalBackend::new(variant));
+        failures.extend(run_all(&backend, variant.name));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]
-fn a_cluster_answers_and_refuses_as_the_files_say() {
-    let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), Setup::workers(2));
-    let mut wrong = Vec::new();
-    for asking in [
-        Asking { name: "a cluster, one partition", partitions: 1, layout: Layout::OneFile },
-        Asking { name: "a cluster, five partitions, many files", partitions: 5, layout: Layout::ManyFiles },
+fn cluster_results_and_errors_match_the_scripts() {
+    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
+    let mut failures = Vec::new();
+    for variant in [
+        ClusterVariant { name: "a cluster, one partition", partitions: 1, layout: SltFileLayout::OneFile },
+        ClusterVariant { name: "a cluster, five partitions, many files", partitions: 5, layout: SltFileLayout::ManyFiles },
     ] {
         let began = Instant::now();
-        let engine: Arc<dyn Engine> = Arc::new(Distributed::new(&cluster, asking));
-        wrong.extend(run_all(&engine, asking.name));
-        println!("{}: {:.1} s", asking.name, began.elapsed().as_secs_f64());
+        let backend: Arc<dyn SqlBackend> = Arc::new(ClusterBackend::new(&cluster, variant));
+        failures.extend(run_all(&backend, variant.name));
+        println!("{}: {:.1} s", variant.name, began.elapsed().as_secs_f64());
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     cluster.finish();
 }
 
 #[test]
 fn a_cluster_reads_what_other_programs_write() {
-    let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), Setup::workers(2));
+    let cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), ClusterOptions::workers(2));
     let only = std::env::var("SHEAF_SLT_FILE").unwrap_or_default();
     let mut files = scripts(files::FOLDER);
     files.retain(|file| file.to_string_lossy().contains(&only));
     assert!(!files.is_empty(), "no script of this name");
-    let wrong = files.iter().filter_map(|file| {
+    let failures = files.iter().filter_map(|file| {
         let name = file.file_stem().unwrap().to_string_lossy();
-        let engine: Arc<dyn Engine> = Arc::new(Reading::new(&cluster, &name));
-        run(&engine, "a cluster", file)
+        let backend: Arc<dyn SqlBackend> = Arc::new(FileScriptBackend::new(&cluster, &name));
+        run(&backend, "a cluster", file)
     });
-    let wrong: Vec<_> = wrong.collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+    let failures: Vec<_> = failures.collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     cluster.finish();
 }
 
 fn update() {
-    let engine: Arc<dyn Engine> = Arc::new(Single::new(VARIANTS[0]));
+    let backend: Arc<dyn SqlBackend> = Arc::new(LocalBackend::new(VARIANTS[0]));
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     for file in files() {
-        let mut runner = Runner::new(|| async { Ok(Database(Arc::clone(&engine))) });
+        let mut runner = Runner::new(|| async { Ok(Database(Arc::clone(&backend))) });
         let (validator, normalizer) = (sqllogictest::default_validator, sqllogictest::default_normalizer);
         let columns = sqllogictest::strict_column_validator;
         runtime.block_on(runner.update_test_file(&file, " ", validator, normalizer, columns)).unwrap();

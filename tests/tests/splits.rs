@@ -5,7 +5,7 @@
 use std::fmt::Write as _;
 
 use serde_json::{Value, json};
-use sheaf_tests::Sheaf;
+use sheaf_tests::SheafRunner;
 
 const JOB: &str = "version: 1
 name: sales
@@ -18,8 +18,8 @@ evaluate: {metrics: [auc, log_loss]}
 ";
 
 /// Writes the sales of twenty shops on a hundred days, starting on January 1, 2026.
-fn sheaf() -> Sheaf {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn sheaf() -> SheafRunner {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut rows = String::from("shop,day,kind,visitors,busy\n");
     for day in 0..100 {
         let (month, first) = [(1, 0), (2, 31), (3, 59), (4, 90)].into_iter().rev().find(|(_, first)| day >= *first).unwrap();
@@ -33,13 +33,13 @@ fn sheaf() -> Sheaf {
     sheaf
 }
 
-fn run(sheaf: &Sheaf, split: &str, more: &[&str]) -> Value {
+fn run(sheaf: &SheafRunner, split: &str, more: &[&str]) -> Value {
     sheaf.write("job.yaml", &JOB.replace("SPLIT", split));
     sheaf.run_job("job.yaml", "store", more).json()
 }
 
 #[test]
-fn the_newest_rows_test_and_folds_go_back_in_time() {
+fn time_split_tests_on_the_newest_rows_and_backtests_on_earlier_ones() {
     let sheaf = sheaf();
     let split = "{by: time, test: 10d, gap: 2d, folds: 3}";
     let one = run(&sheaf, split, &["--workers", "1"]);
@@ -57,16 +57,20 @@ fn the_newest_rows_test_and_folds_go_back_in_time() {
 }
 
 #[test]
-fn a_split_without_rows_says_which_there_are() {
+fn empty_time_split_reports_the_date_range() {
     let sheaf = sheaf();
     sheaf.write("job.yaml", &JOB.replace("SPLIT", "{by: time, test: 200d}"));
     let failed = sheaf.run(&["run", "job.yaml", "--workers", "1"]);
     assert_eq!(failed.code, 2, "{}", failed.stderr);
-    assert!(failed.stderr.contains("no row is left for training: rows are from 2026-01-01 to 2026-04-10"), "{}", failed.stderr);
+    assert!(
+        failed.stderr.contains("no rows are left for training: the data ranges from 2026-01-01 to 2026-04-10"),
+        "{}",
+        failed.stderr
+    );
 }
 
 #[test]
-fn groups_and_tables_split_as_they_say() {
+fn splits_by_group_and_by_table() {
     let sheaf = sheaf();
     let groups = run(&sheaf, "{by: group, column: shop, test: 0.3}", &["--workers", "1"]);
     assert_eq!(groups["rows"]["test"].as_u64().unwrap() % 100, 0, "whole shops: {}", groups["rows"]);
@@ -83,7 +87,7 @@ fn groups_and_tables_split_as_they_say() {
 
 #[test]
 fn a_stratified_split_takes_the_same_share_of_every_class() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let class = |i: u32| match (i % 50, i % 10) {
         (0, _) => "seldom",
         (_, 0) => "rare",
@@ -135,17 +139,18 @@ fn backtests_are_shown_by_date() {
 }
 
 #[test]
-fn a_gap_stands_before_validation_and_before_test() {
+fn gap_precedes_both_validation_and_test() {
     let result = run(&sheaf(), "{by: time, test: 10d, validation: 30d, gap: 7d}", &["--workers", "1"]);
-    let rows = ["train", "validation", "test"].map(|segment| result["rows"][segment].as_u64().unwrap());
+    let rows = ["train", "validation", "test"].map(|split| result["rows"][split].as_u64().unwrap());
     assert_eq!(rows, [46 * 20, 30 * 20, 10 * 20]);
 }
 
 #[test]
-fn folds_are_drawn_of_the_training_rows_of_tables_and_of_a_column() {
+fn folds_partition_the_training_rows_of_table_and_column_splits() {
     let sheaf = sheaf();
     let sizes = |result: &Value| serde_json::from_value::<Vec<u64>>(result["folds"]["rows"].clone()).unwrap();
-    let views = "{sales: sales.csv, early: {sql: SELECT * FROM sales WHERE shop < 16}, late: {sql: SELECT * FROM sales WHERE shop >= 16}}";
+    let views = "{sales: sales.csv, early: {sql: SELECT * FROM sales WHERE shop < 16}, late: {sql: SELECT * FROM sales WHERE shop \
+         >= 16}}";
     let job = JOB.replace("{sales: sales.csv}", views).replace("SPLIT", "{by: tables, train: early, test: late, folds: 3}");
     sheaf.write("job.yaml", &job);
     let tables = sizes(&sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json());

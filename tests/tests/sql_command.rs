@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod drain;
-mod seen;
+mod visibility;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::{Value, json};
-use sheaf_tests::process::{Outcome, collect, finish, wait_for};
-use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
+use sheaf_tests::process::{ProcessOutput, run_to_completion, wait_for, wait_for_output};
+use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
@@ -28,25 +28,25 @@ fn write_data(folder: &Path) {
     std::fs::write(folder.join("data/cities.csv"), CITIES).unwrap();
 }
 
-fn cluster() -> Cluster {
-    let cluster = Cluster::start(Path::new(PROGRAM), Setup::workers(2));
+fn cluster() -> TestCluster {
+    let cluster = TestCluster::start(Path::new(PROGRAM), ClusterOptions::workers(2));
     write_data(cluster.folder());
     cluster
 }
 
 #[track_caller]
-fn exits(outcome: &Outcome, code: i32, part: &str) {
+fn assert_exit(outcome: &ProcessOutput, code: i32, part: &str) {
     assert_eq!(outcome.code, code, "{outcome:?}");
     assert!(outcome.stderr.contains(part), "`{part}` is missing from:\n{outcome:?}");
 }
 
 /// Returns the arguments of a query over both tables.
-fn ask<'a>(sql: &'a str, more: &[&'a str]) -> Vec<&'a str> {
+fn sql_args<'a>(sql: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     let tables = ["--table", "t=data/parts/", "--table", "c=data/cities.csv", "--delimiter", ";", "--null", "NA"];
     [&["sql", sql], &tables[..], more].concat()
 }
 
-fn lines(outcome: &Outcome) -> Vec<Value> {
+fn lines(outcome: &ProcessOutput) -> Vec<Value> {
     outcome.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
@@ -56,107 +56,116 @@ fn read_parquet(path: &Path) -> Vec<RecordBatch> {
 }
 
 #[test]
-fn a_cluster_answers_in_every_format() {
+fn a_cluster_returns_results_in_every_format() {
     let cluster = cluster();
-    let table = cluster.run(&ask(JOIN, &[])).succeeded();
+    let table = cluster.run(&sql_args(JOIN, &[])).succeeded();
     assert!(table.stdout.starts_with(" country      n   first\n--------"), "{table:?}");
     assert!(table.stdout.contains("\n3 rows in "), "{table:?}");
     assert!(table.stderr.is_empty(), "{table:?}");
 
-    let rows = lines(&cluster.run(&ask(JOIN, &["-o", "json"])).succeeded());
+    let rows = lines(&cluster.run(&sql_args(JOIN, &["-o", "json"])).succeeded());
     assert_eq!(rows.iter().map(|row| row["country"].clone()).collect::<Vec<_>>(), [json!("ch"), json!("no"), json!("pe")]);
     let as_csv = |row: &Value| format!("{},{},{}\n", row["country"].as_str().unwrap(), row["n"], row["first"]);
-    let csv = cluster.run(&ask(JOIN, &["-o", "csv"])).succeeded().stdout;
+    let csv = cluster.run(&sql_args(JOIN, &["-o", "csv"])).succeeded().stdout;
     assert_eq!(csv, format!("country,n,first\n{}", rows.iter().map(as_csv).collect::<String>()));
 
     // Ad-hoc queries allow `LIMIT` without `ORDER BY`.
     assert_eq!(
-        lines(&cluster.run(&ask("SELECT 1 AS one FROM t LIMIT 3", &["-o", "json"])).succeeded()),
+        lines(&cluster.run(&sql_args("SELECT 1 AS one FROM t LIMIT 3", &["-o", "json"])).succeeded()),
         vec![json!({"one": 1}); 3]
     );
 
     // Writing to a file, with the format taken from its extension, gives the same rows as writing to standard output.
-    cluster.run(&ask(JOIN, &["--to", "out.parquet"])).succeeded();
+    cluster.run(&sql_args(JOIN, &["--to", "out.parquet"])).succeeded();
     let written = read_parquet(&cluster.folder().join("out.parquet"));
     assert_eq!(written.iter().map(RecordBatch::num_rows).sum::<usize>(), 3);
-    let mut command = cluster.command(&ask(JOIN, &["-o", "parquet"]));
+    let mut command = cluster.command(&sql_args(JOIN, &["-o", "parquet"]));
     command.stdout(File::create(cluster.folder().join("piped.parquet")).unwrap());
     assert!(command.status().unwrap().success());
     assert_eq!(read_parquet(&cluster.folder().join("piped.parquet")), written);
 
-    let plan = cluster.run(&ask(JOIN, &["--explain"])).succeeded().stdout;
+    let plan = cluster.run(&sql_args(JOIN, &["--explain"])).succeeded().stdout;
     assert!(plan.contains("TableScan: t") && plan.contains("TableScan: c"), "{plan}");
-    statements(&cluster);
-    limits(&cluster);
-    errors(&cluster);
+    check_statements(&cluster);
+    check_limits(&cluster);
+    check_errors(&cluster);
     cluster.finish();
 }
 
 /// Checks statements from standard input, and parameters.
-fn statements(cluster: &Cluster) {
+fn check_statements(cluster: &TestCluster) {
     let mut command = cluster.command(&["sql", "--table", "t=data/parts/", "--set", "most=2", "-o", "csv"]);
     let began = Instant::now();
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(b"SELECT id FROM t\nWHERE id < $most -- few\nORDER BY id;\n").unwrap();
-    assert_eq!(collect(child, began).succeeded().stdout, "id\n0\n1\n");
-    let found = cluster.run(&ask(
+    assert_eq!(wait_for_output(child, began).succeeded().stdout, "id\n0\n1\n");
+    let found = cluster.run(&sql_args(
         "SELECT '$x' AS a, $x AS b, $now > $day AS c",
         &["--set", "x=O'Neill", "--set", "day=2020-01-01", "-o", "json"],
     ));
     assert_eq!(lines(&found.succeeded()), [json!({"a": "$x", "b": "O'Neill", "c": true})]);
-    let then = ask("SELECT now() = $now AS same, current_date AS day", &["--now", "2026-11-01T01:34:56+02:00", "-o", "json"]);
+    let then =
+        sql_args("SELECT now() = $now AS same, current_date AS day", &["--now", "2026-11-01T01:34:56+02:00", "-o", "json"]);
     assert_eq!(lines(&cluster.run(&then).succeeded()), [json!({"same": true, "day": "2026-10-31"})]);
 }
 
-fn limits(cluster: &Cluster) {
+fn check_limits(cluster: &TestCluster) {
     let many = "SELECT id, city FROM t ORDER BY id";
-    let shown = cluster.run(&ask(many, &["-q"])).succeeded().stdout;
-    assert!(shown.ends_with("\n1,000 rows and more: use --limit, or -o csv for all\n"), "{}", &shown[shown.len() - 200..]);
+    let shown = cluster.run(&sql_args(many, &["-q"])).succeeded().stdout;
+    assert!(
+        shown.ends_with("\nfirst 1,000 rows shown; use --limit, or -o csv for all rows\n"),
+        "{}",
+        &shown[shown.len() - 200..]
+    );
     assert_eq!(shown.lines().count(), 1_003);
-    let count = |more: &[&str]| cluster.run(&ask(many, more)).succeeded().stdout.lines().count();
+    let count = |more: &[&str]| cluster.run(&sql_args(many, more)).succeeded().stdout.lines().count();
     assert_eq!(count(&["-o", "csv"]), 3_001);
     assert_eq!(count(&["-o", "json", "--limit", "7"]), 7);
     assert_eq!(count(&["--limit", "0"]), 3_003);
-    let over = cluster.run(&ask(many, &["--to", "much.csv", "--max-bytes", "10KiB"]));
-    exits(&over, 8, "the answer has more than 10.0 KiB: take fewer columns or rows, or give a larger --max-bytes");
+    let over = cluster.run(&sql_args(many, &["--to", "much.csv", "--max-bytes", "10KiB"]));
+    assert_exit(&over, 8, "the result is larger than 10.0 KiB; select fewer columns or rows, or increase --max-bytes");
     assert!(!cluster.folder().join("much.csv").exists());
     // A closed output pipe is not an error.
-    let mut child = cluster.command(&ask(many, &["-o", "csv"])).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = cluster.command(&sql_args(many, &["-o", "csv"])).stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     assert!(child.wait().unwrap().success());
 }
 
-fn errors(cluster: &Cluster) {
-    let refused = |sql: &str, code: i32, part: &str| exits(&cluster.run(&ask(sql, &[])), code, part);
-    refused("SELECT nothing FROM t", 2, "sql: column `nothing` not found");
-    refused("SELECT * FROM u", 2, "sql: table `u` not found\n  hint: known tables: t, c");
-    refused("DROP TABLE t", 2, "sql: DROP is not allowed");
-    refused("SELECT random() AS x FROM t", 2, "random");
-    refused("SELECT id, CAST(city AS BIGINT) AS x FROM t", 1, "query: ");
+fn check_errors(cluster: &TestCluster) {
+    let assert_fails = |sql: &str, code: i32, part: &str| assert_exit(&cluster.run(&sql_args(sql, &[])), code, part);
+    assert_fails("SELECT nothing FROM t", 2, "sql: column `nothing` not found");
+    assert_fails("SELECT * FROM u", 2, "sql: table `u` not found\n  hint: known tables: t, c");
+    assert_fails("DROP TABLE t", 2, "sql: DROP is not allowed");
+    assert_fails("SELECT random() AS x FROM t", 2, "random");
+    assert_fails("SELECT id, CAST(city AS BIGINT) AS x FROM t", 1, "query: ");
     let outside = cluster.run(&["sql", "SELECT 1 AS x", "--table", "p=/etc/passwd"]);
-    exits(&outside, 2, "the coordinator and its workers have to be started with `--allow`");
-    exits(&cluster.run(&ask("SELECT 1 AS x", &["--to", "none/out.csv"])), 3, "--to none/out.csv: ");
-    exits(&cluster.run(&ask("SELECT 1 AS x", &["--to", "out.txt"])), 2, "says no format");
-    exits(&cluster.run(&ask("SELECT 1 AS x", &["--set", "now=1"])), 2, "--set now: `now` is built in");
-    exits(&cluster.run(&ask("SELECT 1 AS x", &["--now", "yesterday"])), 2, "is no time: write it as 2026-11-01T06:00:00Z");
+    assert_exit(&outside, 2, "start the coordinator and its workers with `--allow`");
+    assert_exit(&cluster.run(&sql_args("SELECT 1 AS x", &["--to", "none/out.csv"])), 3, "--to none/out.csv: ");
+    assert_exit(&cluster.run(&sql_args("SELECT 1 AS x", &["--to", "out.txt"])), 2, "cannot infer the format from the extension");
+    assert_exit(&cluster.run(&sql_args("SELECT 1 AS x", &["--set", "now=1"])), 2, "--set now: `now` is a built-in parameter");
+    assert_exit(
+        &cluster.run(&sql_args("SELECT 1 AS x", &["--now", "yesterday"])),
+        2,
+        "invalid timestamp `yesterday`: expected the form 2026-11-01T06:00:00Z",
+    );
     let changed = "SELECT count(*) AS n FROM t WHERE id >= 0";
-    assert_eq!(lines(&cluster.run(&ask(changed, &["-o", "json"])).succeeded()), [json!({"n": 3000})]);
+    assert_eq!(lines(&cluster.run(&sql_args(changed, &["-o", "json"])).succeeded()), [json!({"n": 3000})]);
 }
 
 #[test]
-fn an_embedded_cluster_answers_the_same() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn an_embedded_cluster_runs_queries() {
+    let sheaf = SheafRunner::new(PROGRAM);
     write_data(sheaf.folder());
-    let embedded = sheaf.run(&ask(JOIN, &["--workers", "2", "-o", "csv", "--pid-file", "pids"])).succeeded();
+    let embedded = sheaf.run(&sql_args(JOIN, &["--workers", "2", "-o", "csv", "--pid-file", "pids"])).succeeded();
     assert!(embedded.stdout.starts_with("country,n,first\nch,") && embedded.stdout.lines().count() == 4, "{embedded:?}");
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap().lines() {
-        assert!(!sheaf_tests::process::alive(pid.parse().unwrap()), "worker {pid} is still running");
+        assert!(!sheaf_tests::process::is_running(pid.parse().unwrap()), "worker {pid} is still running");
     }
-    let mut command = sheaf.command(&ask(JOIN, &[]));
+    let mut command = sheaf.command(&sql_args(JOIN, &[]));
     // Hide the contexts of the user who runs the tests.
     command.env("SHEAF_CONFIG_DIR", sheaf.folder().join("none"));
-    let none = finish(command);
-    exits(&none, 2, "or --workers N for a cluster of this command's own");
+    let none = run_to_completion(command);
+    assert_exit(&none, 2, "or use --workers N to start an embedded cluster");
 }
 
 /// Returns the CPU time of a process so far, in clock ticks.
@@ -179,7 +188,7 @@ fn ctrl_c_stops_the_work() {
     let child = { child }.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for("the query to run", || (used() > before + 50).then_some(()));
     Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    exits(&collect(child, began), 130, "interrupted; the query was cancelled");
+    assert_exit(&wait_for_output(child, began), 130, "interrupted; the query was cancelled");
     // Wait for a tenth of a second in which the cluster uses almost no CPU time.
     wait_for("the work to stop", || {
         let before = used();
@@ -201,8 +210,8 @@ train: {algorithm: logistic_regression}
 ";
 
 #[test]
-fn data_is_looked_at_without_a_cluster() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn data_head_and_schema_work_without_a_cluster() {
+    let sheaf = SheafRunner::new(PROGRAM);
     write_data(sheaf.folder());
     sheaf.write("job.yaml", JOB);
     let head = sheaf.run(&["data", "head", "data/cities.csv", "--delimiter", ";", "--null", "NA"]).succeeded().stdout;
@@ -249,24 +258,27 @@ write: {features: out/matrix/}
 /// `data head --after features` shows exactly what `write.features` writes, provided that its steps are fitted on all
 /// rows.
 #[test]
-fn features_are_looked_at_as_they_are_written() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn feature_preview_matches_the_written_features() {
+    let sheaf = SheafRunner::new(PROGRAM);
     write_data(sheaf.folder());
     sheaf.write("seen.yaml", FEATURES);
     sheaf.run(&["run", "seen.yaml", "--workers", "1", "--quiet"]).succeeded();
     let read = ["sql", "SELECT * FROM m ORDER BY id", "--table", "m=out/matrix/", "--workers", "1", "-o", "json", "-q"];
     let written = lines(&sheaf.run(&read).succeeded());
     let all = sheaf.run(&["data", "head", "seen.yaml", "--after", "features", "-n", "3000", "-o", "json"]).succeeded();
-    assert!(all.stderr.starts_with("steps fitted over all 2,2"), "{}", all.stderr);
-    let mut seen = lines(&all);
-    seen.sort_by_key(|row| row["id"].as_i64());
-    assert_eq!(seen.len(), 3000);
-    assert_eq!(seen, written);
+    assert!(all.stderr.starts_with("steps fitted on all 2,2"), "{}", all.stderr);
+    let mut previewed = lines(&all);
+    previewed.sort_by_key(|row| row["id"].as_i64());
+    assert_eq!(previewed.len(), 3000);
+    assert_eq!(previewed, written);
 
     let few = ["data", "head", "seen.yaml", "--after", "features", "-n", "2", "--fit-rows", "500", "-o", "csv"];
     let few = sheaf.run(&few).succeeded();
     assert!(few.stdout.starts_with("id,label,amount,age,city,segment\n") && few.stdout.lines().count() == 3, "{few:?}");
-    assert!(few.stderr.contains("training rows among the first 500 prepared rows (--fit-rows); the job takes all"), "{few:?}");
+    assert!(
+        few.stderr.contains("training rows among the first 500 prepared rows (--fit-rows); the job uses all rows"),
+        "{few:?}"
+    );
 
     let columns = |after: &str| {
         let schema = sheaf.run(&["data", "schema", "seen.yaml", "--after", after, "-o", "json"]).succeeded().json();
@@ -286,48 +298,57 @@ fn features_are_looked_at_as_they_are_written() {
         "segment utf8 segment",
     ];
     assert_eq!(features, expected);
-    assert_eq!(schema["columns"][4]["encoding"], "one-hot, 5 slots");
+    assert_eq!(schema["columns"][4]["encoding"], "one-hot, 5 categories");
     assert_eq!((&schema["fitted_over"]["rows"], &schema["fitted_over"]["more"]), (&json!(3000), &json!(false)));
     let table = sheaf.run(&["data", "schema", "seen.yaml", "--after", "features"]).succeeded().stdout;
     assert!(table.starts_with(" column    type      role      encoding\n"), "{table}");
 }
 
 #[test]
-fn looks_at_bad_input_say_what_is_wrong() {
-    let sheaf = Sheaf::new(PROGRAM);
+fn previews_report_invalid_input() {
+    let sheaf = SheafRunner::new(PROGRAM);
     write_data(sheaf.folder());
     sheaf.write("job.yaml", JOB);
     sheaf.write("cut.parquet", "PAR1 and no more");
     sheaf.write("ragged.csv", "a,b\n1,2\n3\n");
     sheaf.write("wrong.yaml", &JOB.replace("id, city,", "id, town,"));
     std::os::unix::fs::symlink("/etc", sheaf.folder().join("data/parts/out")).unwrap();
-    let refused = |arguments: &[&str], code: i32, part: &str| exits(&sheaf.run(&[&["data"], arguments].concat()), code, part);
-    refused(&["head", "nowhere"], 2, "nothing found at ");
-    refused(&["head", "cut.parquet"], 1, "not a readable Parquet file");
-    refused(&["head", "ragged.csv"], 1, "not readable as delimited text");
-    refused(&["head", "data/parts"], 2, "a symlink leads out of the allowed folders");
-    refused(&["schema", "data/cities.csv", "--delimiter", ";;"], 2, "is no delimiter");
-    refused(&["head", "job.yaml"], 2, "the job has several tables: give --table NAME or --after prepare (rows, cities)");
-    refused(&["head", "job.yaml", "--table", "towns"], 2, "the job has no table `towns`; it has rows, cities");
-    refused(&["schema", "job.yaml", "--table", "cities", "--null", "x"], 2, "a job file says itself how its text is written");
-    refused(&["head", "data/parts", "--after", "prepare"], 2, "--after is for job files");
-    refused(&["schema", "data/parts", "--after", "prepare"], 2, "--after is for job files");
-    refused(&["head", "data/parts", "--after", "features"], 2, "--after is for job files");
-    refused(&["head", "job.yaml", "--after", "train"], 2, "invalid value 'train'");
-    refused(&["head", "job.yaml", "--after", "features", "--table", "rows"], 2, "cannot be used with");
-    refused(&["head", "job.yaml", "--after", "prepare", "--fit-rows", "9"], 2, "--fit-rows is for --after features");
-    refused(&["head", "job.yaml", "--fit-rows", "9"], 2, "--after");
-    refused(&["head", "missing.yaml"], 3, "read job file missing.yaml");
+    let assert_fails =
+        |arguments: &[&str], code: i32, part: &str| assert_exit(&sheaf.run(&[&["data"], arguments].concat()), code, part);
+    assert_fails(&["head", "nowhere"], 2, "no data files found at ");
+    assert_fails(&["head", "cut.parquet"], 1, "not a readable Parquet file");
+    assert_fails(&["head", "ragged.csv"], 1, "not readable as delimited text");
+    assert_fails(&["head", "data/parts"], 2, "a symlink leads out of the allowed folders");
+    assert_fails(&["schema", "data/cities.csv", "--delimiter", ";;"], 2, "invalid delimiter `;;`");
+    assert_fails(&["head", "job.yaml"], 2, "the job has several tables; specify --table NAME or --after prepare (rows, cities)");
+    assert_fails(&["head", "job.yaml", "--table", "towns"], 2, "the job has no table `towns`; available tables: rows, cities");
+    assert_fails(&["schema", "job.yaml", "--table", "cities", "--null", "x"], 2, "--delimiter cannot be used with a job file");
+    assert_fails(&["head", "data/parts", "--after", "prepare"], 2, "--after can only be used with a job file");
+    assert_fails(&["schema", "data/parts", "--after", "prepare"], 2, "--after can only be used with a job file");
+    assert_fails(&["head", "data/parts", "--after", "features"], 2, "--after can only be used with a job file");
+    assert_fails(&["head", "job.yaml", "--after", "train"], 2, "invalid value 'train'");
+    assert_fails(&["head", "job.yaml", "--after", "features", "--table", "rows"], 2, "cannot be used with");
+    assert_fails(
+        &["head", "job.yaml", "--after", "prepare", "--fit-rows", "9"],
+        2,
+        "--fit-rows can only be used with --after features",
+    );
+    assert_fails(&["head", "job.yaml", "--fit-rows", "9"], 2, "--after");
+    assert_fails(&["head", "missing.yaml"], 3, "read job file missing.yaml");
     std::fs::remove_file(sheaf.folder().join("data/parts/out")).unwrap();
-    refused(&["head", "wrong.yaml", "--after", "prepare"], 2, "column `town` not found");
-    refused(&["head", "wrong.yaml", "--after", "prepare"], 2, "wrong.yaml:7");
-    refused(&["head", "job.yaml", "--after", "features"], 2, "column `city` is utf8, which logistic_regression cannot take");
+    assert_fails(&["head", "wrong.yaml", "--after", "prepare"], 2, "column `town` not found");
+    assert_fails(&["head", "wrong.yaml", "--after", "prepare"], 2, "wrong.yaml:7");
+    assert_fails(
+        &["head", "job.yaml", "--after", "features"],
+        2,
+        "column `city` is utf8, which logistic_regression does not support",
+    );
     sheaf.write("steps.yaml", &FEATURES.replace("standardize: amount", "standardize: amonut"));
-    refused(&["head", "steps.yaml", "--after", "features"], 2, "did you mean `amount`?");
-    refused(&["schema", "steps.yaml", "--after", "features"], 2, "steps.yaml:");
+    assert_fails(&["head", "steps.yaml", "--after", "features"], 2, "did you mean `amount`?");
+    assert_fails(&["schema", "steps.yaml", "--after", "features"], 2, "steps.yaml:");
     sheaf.run(&["data", "schema", "steps.yaml", "--after", "prepare"]).succeeded();
     sheaf.write("roles.yaml", &FEATURES.replace("target: label", "target: lable"));
-    refused(&["schema", "roles.yaml", "--after", "prepare"], 2, "did you mean `label`?");
+    assert_fails(&["schema", "roles.yaml", "--after", "prepare"], 2, "did you mean `label`?");
     sheaf.write("model.yaml", "version: 1\nname: scored\nmodel: seen@1\ntables: {rows: data/parts/}\npredict: {to: out/}\n");
-    refused(&["head", "model.yaml", "--after", "features"], 2, "the features of this job are those of its model");
+    assert_fails(&["head", "model.yaml", "--after", "features"], 2, "this job reuses the features of an existing model");
 }

@@ -319,7 +319,7 @@ fn names_of_learners_steps_checks_and_metrics_appear_only_where_they_are_defined
     }
     // These are also objectives, drift metrics or threshold goals, or reports single them out.
     let ambiguous = ["map", "mape", "ks", "selection_rate", "precision", "recall", "f1", "auc"];
-    for metric in sheaf_learn::metrics::all().filter(|metric| !ambiguous.contains(&metric.name)) {
+    for metric in sheaf_learn::metrics::all_metrics().filter(|metric| !ambiguous.contains(&metric.name)) {
         allow_only_in(metric.name, "learn/src/metrics/");
     }
     assert!(violations.is_empty(), "{violations:#?}");

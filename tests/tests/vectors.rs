@@ -10,7 +10,7 @@ use arrow::array::{
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields};
-use sheaf_tests::{Sheaf, write_table};
+use sheaf_tests::{SheafRunner, write_table};
 
 const ROWS: usize = 300;
 const SIZE: usize = 4;
@@ -32,27 +32,27 @@ fn list<T: arrow::array::Array + 'static>(item: DataType, lengths: Vec<usize>, v
 /// Returns the vectors in Spark ML's storage format, alternating between sparse and dense.
 fn spark() -> StructArray {
     let (numbers, mut kinds, mut indices, mut values) = (numbers(), Vec::new(), Vec::new(), Vec::new());
-    let (mut places, mut lengths) = (Vec::new(), Vec::new());
+    let (mut index_counts, mut lengths) = (Vec::new(), Vec::new());
     for (row, vector) in numbers.chunks(SIZE).enumerate() {
         let sparse = row % 2 == 0;
         kinds.push(i8::from(!sparse));
-        let there: Vec<usize> = (0..SIZE).filter(|at| !sparse || vector[*at] != 0.0).collect();
-        places.push(if sparse { there.len() } else { 0 });
-        lengths.push(there.len());
-        indices.extend(there.iter().filter(|_| sparse).map(|at| *at as i32));
-        values.extend(there.iter().map(|at| vector[*at]));
+        let stored: Vec<usize> = (0..SIZE).filter(|at| !sparse || vector[*at] != 0.0).collect();
+        index_counts.push(if sparse { stored.len() } else { 0 });
+        lengths.push(stored.len());
+        indices.extend(stored.iter().filter(|_| sparse).map(|at| *at as i32));
+        values.extend(stored.iter().map(|at| vector[*at]));
     }
     let columns: [(&str, ArrayRef); 4] = [
         ("type", Arc::new(Int8Array::from(kinds))),
         ("size", Arc::new(Int32Array::from(vec![SIZE as i32; ROWS]))),
-        ("indices", Arc::new(list(DataType::Int32, places, Int32Array::from(indices)))),
+        ("indices", Arc::new(list(DataType::Int32, index_counts, Int32Array::from(indices)))),
         ("values", Arc::new(list(DataType::Float64, lengths, Float64Array::from(values)))),
     ];
     let fields: Fields = columns.iter().map(|(name, column)| Field::new(*name, column.data_type().clone(), true)).collect();
     StructArray::new(fields, columns.into_iter().map(|(_, column)| column).collect(), None)
 }
 
-fn write(sheaf: &Sheaf, name: &str, vectors: ArrayRef) {
+fn write(sheaf: &SheafRunner, name: &str, vectors: ArrayRef) {
     let labels: Int64Array = numbers().chunks(SIZE).map(label).collect();
     let ids: Int64Array = (0..ROWS as i64).collect();
     let columns: [(&str, ArrayRef); 3] = [("id", Arc::new(ids)), ("v", vectors), ("y", Arc::new(labels))];
@@ -74,7 +74,7 @@ train: {{algorithm: logistic_regression, l2: 0.01}}
 
 #[test]
 fn vectors_are_features_however_they_are_stored() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let numbers = numbers();
     let fixed = FixedSizeListArray::new(
         Arc::new(Field::new("item", DataType::Float64, true)),
@@ -115,15 +115,15 @@ fn vectors_are_features_however_they_are_stored() {
 }
 
 #[test]
-fn vectors_that_differ_in_length_are_no_feature() {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn vectors_of_unequal_length_are_rejected() {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let rows =
         |odd: &str| (0..40).map(|i| format!("{i},\"{}\",{}\n", if i == 7 { odd } else { "[1, 2]" }, i % 2)).collect::<String>();
     sheaf.write("a.csv", &format!("id,v,y\n{}", rows("[1, 2, 3]")));
     let text = job("{path: a.csv, schema: {v: vector}}", "");
     sheaf.write("job.yaml", &text);
     let failed = sheaf.run(&["run", "job.yaml", "--workers", "1"]);
-    assert!(failed.stderr.contains("the vectors of column `v` have 2 to 3 numbers"), "{}", failed.stderr);
+    assert!(failed.stderr.contains("the vectors in column `v` have 2 to 3 elements"), "{}", failed.stderr);
     sheaf.write("cut.yaml", &format!("{text}prepare: 'SELECT id, array_resize(v, 2, 0.0) AS v, y FROM t'\n"));
     sheaf.run_job("cut.yaml", "store", &["--workers", "1"]);
     sheaf.write("b.csv", &format!("id,v,y\n{}", rows("[1, two]")));

@@ -5,13 +5,13 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use sheaf_tests::python::{LOCK_FILE, notebook};
+use sheaf_tests::python::{LOCK_FILE, notebook_python};
 
 /// Runs a command and checks that it succeeds.
 fn run(command: &mut Command) -> Output {
     let output = command.output().unwrap();
-    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(output.status.success(), "{command:?}\n{}\n{}", said(&output.stdout), said(&output.stderr));
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{command:?}\n{}\n{}", to_text(&output.stdout), to_text(&output.stderr));
     output
 }
 
@@ -21,13 +21,13 @@ fn wheel(root: &Path, into: &Path) -> PathBuf {
     // The path is `TARGET/PROFILE/deps/NAME`.
     let profile = exe.ancestors().nth(2).unwrap();
     let name = if profile.ends_with("release") { "release" } else { "dev" };
-    let mut build = Command::new(notebook());
+    let mut build = Command::new(notebook_python());
     build.args(["-m", "maturin", "build", "--locked", "--profile", name, "--out"]).arg(into);
     build.current_dir(root.join("python"));
     // Remove the `CARGO_` variables that Cargo sets for tests. They would rerun build scripts such as that of `ring`,
     // and rebuild everything that depends on them.
-    let told = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
-    for name in told.filter(|name| name != "CARGO_HOME" && name != "CARGO_INCREMENTAL") {
+    let cargo_variables = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
+    for name in cargo_variables.filter(|name| name != "CARGO_HOME" && name != "CARGO_INCREMENTAL") {
         build.env_remove(name);
     }
     build.env("CARGO_TARGET_DIR", profile.parent().unwrap());
@@ -59,13 +59,13 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     };
     let demo = run(user(&home.join("bin/sheaf")).args(["demo", "card-fraud", "--rows", "20000"]));
     assert!(String::from_utf8_lossy(&demo.stdout).contains("card-fraud"));
-    let question = "import sheaf; print(sheaf.sql('SELECT 6 * 7 AS answer').to_pylist(), sheaf.__version__)";
-    let answer = run(user(&python).args(["-c", question]));
-    assert_eq!(String::from_utf8_lossy(&answer.stdout).trim(), format!("[{{'answer': 42}}] {}", env!("CARGO_PKG_VERSION")));
+    let script = "import sheaf; print(sheaf.sql('SELECT 6 * 7 AS answer').to_pylist(), sheaf.__version__)";
+    let output = run(user(&python).args(["-c", script]));
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), format!("[{{'answer': 42}}] {}", env!("CARGO_PKG_VERSION")));
 
     // The notebooks need pandas and other packages, which come from the tests' own environment.
     let site = "import sysconfig; print(sysconfig.get_path('purelib'))";
-    let others = String::from_utf8(run(Command::new(notebook()).args(["-c", site])).stdout).unwrap();
+    let others = String::from_utf8(run(Command::new(notebook_python()).args(["-c", site])).stdout).unwrap();
     let execute = "import sys, nbformat, nbclient; nbclient.NotebookClient(nbformat.read(sys.argv[1], 4), timeout=900).execute()";
     for entry in std::fs::read_dir(root.join("examples/notebooks")).unwrap() {
         let notebook = entry.unwrap().path();

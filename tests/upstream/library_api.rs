@@ -101,7 +101,7 @@ fn scheduler_rejects_tasks_with_different_operator_counts() -> Result<()> {
     let second = stage.update_task_metrics(1, vec![OperatorMetricsSet::default(); 3]);
     assert!(
         second.is_err_and(|error| error.to_string().contains("task metrics array size")),
-        "fixed upstream: let `collect_plan_metrics` in crates/query/src/stage.rs return the metrics of the plan"
+        "fixed upstream: let `collect_plan_metrics` in crates/query/src/task_runner.rs return the metrics of the plan"
     );
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Errors of a worker: those that end the process, and those that fail one shard.
 
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
 use sheaf_runtime::connect::ConnectError;
 
 /// A fatal error of a worker.
@@ -12,13 +12,13 @@ pub enum WorkerError {
     Connect(ConnectError),
     /// The coordinator rejected this build or machine.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The coordinator does not accept the credentials.
     #[error("{0}")]
     Denied(String),
     /// The reconnect timeout expired.
     #[error("gave up after {after_s} s without a coordinator: {last}")]
-    GaveUp {
+    ReconnectTimeout {
         /// The timeout in seconds.
         after_s: u64,
         /// The last connection error.
@@ -31,12 +31,12 @@ pub enum WorkerError {
 
 impl WorkerError {
     /// Returns the process exit code for this error.
-    pub fn exit(&self) -> Exit {
+    pub fn exit(&self) -> ExitReason {
         match self {
             Self::Connect(error) => error.exit(),
-            Self::Denied(_) => Exit::Denied,
-            Self::GaveUp { .. } => Exit::Unreachable,
-            Self::Refused(_) | Self::Orphan(_) => Exit::Failed,
+            Self::Denied(_) => ExitReason::Denied,
+            Self::ReconnectTimeout { .. } => ExitReason::Unreachable,
+            Self::Rejected(_) | Self::Orphan(_) => ExitReason::Failed,
         }
     }
 }
@@ -47,9 +47,9 @@ pub struct ShardFault {
     /// The shard (or task), or the first of those that failed together.
     pub shard: u32,
     /// The error.
-    pub fault: Fault,
+    pub fault: ExecutionError,
 }
 
-pub(crate) fn retryable(message: &str) -> Fault {
-    Fault { retry: true, ..Fault::internal(message) }
+pub(crate) fn retryable(message: &str) -> ExecutionError {
+    ExecutionError { retry: true, ..ExecutionError::internal(message) }
 }

@@ -1,23 +1,23 @@
 //! Chunked downloads from the coordinator, for values that may exceed the gRPC message size limit.
 
 use bytes::{Bytes, BytesMut};
-use sheaf_cluster::id::Stage;
+use sheaf_cluster::id::StageId;
 use sheaf_proto::v1;
 use sheaf_runtime::broadcast::matches_key;
 use tonic::Status;
 
-use crate::control_client::Client;
+use crate::control_client::CoordinatorClient;
 
 /// Fetches a document by its hash, in pieces of `piece_bytes` bytes, and verifies it.
-pub(crate) async fn document(client: &Client, hash: &str, most: usize) -> Result<Bytes, Status> {
-    verify(whole(most, |piece| document_piece(client, hash, piece)).await?, hash)
+pub(crate) async fn document(client: &CoordinatorClient, hash: &str, piece_bytes: usize) -> Result<Bytes, Status> {
+    verify(fetch_all_pieces(piece_bytes, |piece| document_piece(client, hash, piece)).await?, hash)
 }
 
 /// Returns a piece of a document and the document's total size.
-pub(crate) async fn document_piece(client: &Client, hash: &str, piece: v1::Piece) -> Result<(Bytes, u64), Status> {
+pub(crate) async fn document_piece(client: &CoordinatorClient, hash: &str, piece: v1::Piece) -> Result<(Bytes, u64), Status> {
     let request = v1::FetchDocumentRequest { hash: hash.to_owned(), piece: Some(piece) };
-    let answer = client.clone().fetch_document(request).await?.into_inner();
-    Ok((answer.document, answer.size))
+    let response = client.clone().fetch_document(request).await?.into_inner();
+    Ok((response.document, response.size))
 }
 
 /// Checks a document against its hash.
@@ -29,22 +29,27 @@ pub(crate) fn verify(document: Bytes, hash: &str) -> Result<Bytes, Status> {
 }
 
 /// Fetches the input of a step, in pieces of `piece_bytes` bytes.
-pub(crate) async fn message(client: &Client, stage: &Stage, step: u64, most: usize) -> Result<Bytes, Status> {
-    whole(most, |piece| async move {
+pub(crate) async fn step_input(
+    client: &CoordinatorClient,
+    stage: &StageId,
+    step: u64,
+    piece_bytes: usize,
+) -> Result<Bytes, Status> {
+    fetch_all_pieces(piece_bytes, |piece| async move {
         let request = v1::FetchMessageRequest { stage: Some(stage.into()), step, piece: Some(piece) };
-        let answer = client.clone().fetch_message(request).await?.into_inner();
-        Ok((answer.message, answer.size))
+        let response = client.clone().fetch_message(request).await?.into_inner();
+        Ok((response.message, response.size))
     })
     .await
 }
 
 /// Requests pieces until the announced size is reached, and concatenates them. An older coordinator without chunking
 /// announces the size 0 and sends the complete value.
-async fn whole<F>(most: usize, ask: impl Fn(v1::Piece) -> F) -> Result<Bytes, Status>
+async fn fetch_all_pieces<F>(piece_bytes: usize, fetch_piece: impl Fn(v1::Piece) -> F) -> Result<Bytes, Status>
 where
     F: Future<Output = Result<(Bytes, u64), Status>>,
 {
-    let piece = |from: usize| ask(v1::Piece { from: from as u64, most: most as u64 });
+    let piece = |from: usize| fetch_piece(v1::Piece { from: from as u64, most: piece_bytes as u64 });
     let (first, size) = piece(0).await?;
     if first.len() as u64 >= size {
         return Ok(first);
@@ -66,19 +71,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pieces_are_put_together() {
+    async fn pieces_are_reassembled() {
         let text = &Bytes::from_static(b"documents of any size");
-        for most in [1, 4, text.len(), 100] {
-            let ask = |piece: v1::Piece| {
+        for piece_bytes in [1, 4, text.len(), 100] {
+            let fetch_piece = |piece: v1::Piece| {
                 let from = piece.from as usize;
                 let part = text.slice(from..text.len().min(from + piece.most as usize));
                 async move { Ok((part, text.len() as u64)) }
             };
-            assert_eq!(whole(most, ask).await.unwrap(), *text);
+            assert_eq!(fetch_all_pieces(piece_bytes, fetch_piece).await.unwrap(), *text);
         }
         let old = |_| async { Ok((text.clone(), 0)) };
-        assert_eq!(whole(4, old).await.unwrap(), *text);
+        assert_eq!(fetch_all_pieces(4, old).await.unwrap(), *text);
         let short = |piece: v1::Piece| async move { Ok((if piece.from == 0 { text.clone() } else { Bytes::new() }, 30)) };
-        assert!(whole(100, short).await.is_err());
+        assert!(fetch_all_pieces(100, short).await.is_err());
     }
 }

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pages::{PageIndex, PageSource, StageDataset};
-use sheaf_records::fault::Fault;
-use sheaf_records::work::Work;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::stage_spec::StageSpecification;
+use sheaf_storage::error::DataError;
 use tonic::Status;
 
-use crate::control_client::Client;
+use crate::control_client::CoordinatorClient;
 use crate::error::retryable;
 use crate::exchange::WorkerExchange;
 use crate::fetch;
@@ -23,7 +23,7 @@ const CACHE_BYTES: usize = 32 << 20;
 /// The pages and indexes that this worker has fetched.
 #[derive(Debug)]
 pub(crate) struct PageCache {
-    client: Client,
+    client: CoordinatorClient,
     piece_bytes: usize,
     /// Documents with their hashes, least recently used first.
     documents: Mutex<VecDeque<(String, Bytes)>>,
@@ -34,7 +34,7 @@ pub(crate) struct StagePages(Option<(PageIndex, Arc<PageCache>)>);
 
 impl StagePages {
     /// Attaches the file list to the stage's dataset.
-    pub(crate) fn attach(self, dataset: Dataset) -> Result<StageDataset, Fault> {
+    pub(crate) fn attach(self, dataset: Dataset) -> Result<StageDataset, ExecutionError> {
         Ok(match self.0 {
             Some((index, cache)) => StageDataset::from_pages(dataset, index, cache)?,
             None => Arc::new(dataset).into(),
@@ -43,18 +43,22 @@ impl StagePages {
 }
 
 impl PageCache {
-    pub(crate) fn new(client: Client, piece_bytes: usize) -> Self {
+    pub(crate) fn new(client: CoordinatorClient, piece_bytes: usize) -> Self {
         Self { client, piece_bytes, documents: Mutex::default() }
     }
 
     /// Unwraps a paged stage specification and fetches its index. Every worker needs the index, so it comes as a
     /// broadcast.
-    pub(crate) async fn resolve(self: Arc<Self>, work: Work, exchange: &WorkerExchange) -> Result<(Work, StagePages), Fault> {
-        let Work::Paged { work, index } = work else { return Ok((work, StagePages(None))) };
+    pub(crate) async fn resolve(
+        self: Arc<Self>,
+        work: StageSpecification,
+        exchange: &WorkerExchange,
+    ) -> Result<(StageSpecification, StagePages), ExecutionError> {
+        let StageSpecification::Paged { work, index } = work else { return Ok((work, StagePages(None))) };
         let bytes = self.get_or_fetch(&index, exchange.fetch_broadcast(&index, self.piece_bytes)).await;
         let bytes = bytes.map_err(|status| retryable(&format!("fetch the index of the file list: {}", status.message())))?;
-        let index =
-            serde_json::from_slice(&bytes).map_err(|e| Fault::internal(format!("read the index of the file list: {e}")))?;
+        let index = serde_json::from_slice(&bytes)
+            .map_err(|e| ExecutionError::internal(format!("read the index of the file list: {e}")))?;
         Ok((*work, StagePages(Some((index, self)))))
     }
 

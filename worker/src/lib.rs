@@ -2,29 +2,30 @@
 //! partials (partial results) in each step. It also runs query tasks. All scheduling decisions are made by the
 //! coordinator.
 
-pub mod agent;
+mod accumulate;
 pub mod cache;
 mod control_client;
+pub mod dispatcher;
 mod error;
 mod exchange;
 mod fetch;
 mod file_pages;
-mod leaves;
-pub mod life;
+mod heap;
 pub mod metrics;
 mod options;
+mod partial_merge;
 pub mod parts;
 mod push;
 pub mod queries;
+pub mod reconnect;
 pub mod session;
 mod shard_state;
 pub mod spill;
 pub mod stage;
 mod state_file;
 mod steps;
-mod sums;
 mod timing;
 
 pub use crate::error::WorkerError;
 pub use crate::options::WorkerOptions;
-pub use life::{DRAIN_TIMEOUT, Ended, run};
+pub use reconnect::{DRAIN_TIMEOUT, WorkerExit, run};

@@ -2,111 +2,119 @@
 
 use std::sync::Arc;
 
-use sheaf_runtime::admin::{Pages, Readiness};
+use sheaf_runtime::admin::{AdminPages, ReadinessState};
 use sheaf_runtime::memory::MemoryBudget;
-use sheaf_runtime::metrics::{By, Count, Exposition, Level, Seconds};
+use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
 use crate::cache::ShardCache;
-use crate::stage::Answer;
+use crate::stage::ComputeResult;
 
 /// The metrics of a worker. Clones share the state.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct WorkerMetrics {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    exposition: Exposition,
-    readiness: Readiness,
-    connected: Level,
-    joins: Count,
-    cache_bytes: Level,
-    spilled_bytes: Level,
-    peer_bytes: Count,
-    state_written_bytes: Count,
-    state_read_bytes: Count,
-    state_discards: Count,
-    budget_bytes: Level,
-    budget_used_bytes: Level,
-    rows: Count,
-    read_bytes: Count,
-    read: Seconds,
-    compute: Seconds,
-    merge: Seconds,
-    answers: Count,
-    blocks: Count,
-    pushes: Count,
-    pushed_bytes: Count,
-    failures: By<Count>,
+    registry: MetricsRegistry,
+    readiness: ReadinessState,
+    connected: GaugeMetric,
+    joins: CounterMetric,
+    cache_bytes: GaugeMetric,
+    spilled_bytes: GaugeMetric,
+    peer_bytes: CounterMetric,
+    state_written_bytes: CounterMetric,
+    state_read_bytes: CounterMetric,
+    state_discards: CounterMetric,
+    budget_bytes: GaugeMetric,
+    budget_used_bytes: GaugeMetric,
+    rows: CounterMetric,
+    read_bytes: CounterMetric,
+    read: SecondsCounter,
+    compute: SecondsCounter,
+    merge: SecondsCounter,
+    computed_commands: CounterMetric,
+    blocks: CounterMetric,
+    pushes: CounterMetric,
+    pushed_bytes: CounterMetric,
+    failures: FixedLabelFamily<CounterMetric>,
 }
 
-impl Default for Metrics {
+impl Default for WorkerMetrics {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Metrics {
+impl WorkerMetrics {
     /// Creates zeroed metrics. The worker is not ready until it has joined a cluster.
     pub fn new() -> Self {
-        let mut e = Exposition::new("worker");
+        let mut registry = MetricsRegistry::new("worker");
         let inner = Inner {
-            readiness: Readiness::not_yet("it has not joined a cluster yet"),
-            connected: e.level("connected", "1 while the worker is a member of a cluster"),
-            joins: e.count("joins", "Times that the worker joined; each after the first is a reconnection"),
-            cache_bytes: e.level("cache_bytes", "Encoded shards in memory"),
-            spilled_bytes: e.level("spilled_bytes", "Encoded shards and per-shard state in the spill directory"),
-            peer_bytes: e.count("peer_bytes_sent", "Bytes of partials and relayed broadcasts sent to other workers"),
-            state_written_bytes: e.count("state_spill_written_bytes", "Bytes of per-shard state written to the spill directory"),
-            state_read_bytes: e.count("state_spill_read_bytes", "Bytes of per-shard state read from the spill directory"),
-            state_discards: e.count("state_discards", "Times that the state of a shard was dropped and must be recomputed"),
-            budget_bytes: e.level("memory_budget_bytes", "The budget that --memory sets"),
-            budget_used_bytes: e.level("memory_budget_used_bytes", "Bytes of the memory budget that are reserved"),
-            rows: e.count("rows", "Rows processed, summed over all steps"),
-            read_bytes: e.count("read_bytes", "Bytes of input read"),
-            read: e.seconds("read_seconds", "Time spent reading and encoding"),
-            compute: e.seconds("compute_seconds", "Time spent computing partials"),
-            merge: e.seconds("merge_seconds", "Time spent merging partials"),
-            answers: e.count("answers", "Shard assignments that were computed"),
-            blocks: e.count("blocks_pushed", "Blocks of partials that were sent"),
-            pushes: e.count("pushes", "Messages with blocks that were sent"),
-            pushed_bytes: e.count("pushed_bytes", "Bytes of blocks that were sent"),
-            failures: e.counts("worker_shard_failures", "Shards that could not be computed", "again", &["yes", "no"]),
-            exposition: e,
+            readiness: ReadinessState::new_not_ready("it has not joined a cluster yet"),
+            connected: registry.gauge("connected", "1 while the worker is a member of a cluster"),
+            joins: registry.counter("joins", "Times that the worker joined; each after the first is a reconnection"),
+            cache_bytes: registry.gauge("cache_bytes", "Encoded shards in memory"),
+            spilled_bytes: registry.gauge("spilled_bytes", "Encoded shards and per-shard state in the spill directory"),
+            peer_bytes: registry.counter("peer_bytes_sent", "Bytes of partials and relayed broadcasts sent to other workers"),
+            state_written_bytes: registry
+                .counter("state_spill_written_bytes", "Bytes of per-shard state written to the spill directory"),
+            state_read_bytes: registry
+                .counter("state_spill_read_bytes", "Bytes of per-shard state read from the spill directory"),
+            state_discards: registry
+                .counter("state_discards", "Times that the state of a shard was dropped and must be recomputed"),
+            budget_bytes: registry.gauge("memory_budget_bytes", "The budget that --memory sets"),
+            budget_used_bytes: registry.gauge("memory_budget_used_bytes", "Bytes of the memory budget that are reserved"),
+            rows: registry.counter("rows", "Rows processed, summed over all steps"),
+            read_bytes: registry.counter("read_bytes", "Bytes of input read"),
+            read: registry.seconds_counter("read_seconds", "Time spent reading and encoding"),
+            compute: registry.seconds_counter("compute_seconds", "Time spent computing partials"),
+            merge: registry.seconds_counter("merge_seconds", "Time spent merging partials"),
+            computed_commands: registry.counter("answers", "Shard assignments that were computed"),
+            blocks: registry.counter("blocks_pushed", "Blocks of partials that were sent"),
+            pushes: registry.counter("pushes", "Messages with blocks that were sent"),
+            pushed_bytes: registry.counter("pushed_bytes", "Bytes of blocks that were sent"),
+            failures: registry.counter_family(
+                "worker_shard_failures",
+                "Shards that could not be computed",
+                "again",
+                &["yes", "no"],
+            ),
+            registry,
         };
         Self { inner: Arc::new(inner) }
     }
 
     /// Returns the readiness state.
-    pub fn readiness(&self) -> &Readiness {
+    pub fn readiness(&self) -> &ReadinessState {
         &self.inner.readiness
     }
 
     /// Records that the worker joined a cluster, and marks it as ready.
-    pub fn joined(&self) {
+    pub fn record_join(&self) {
         self.inner.joins.inc();
         self.inner.connected.set(1);
-        self.inner.readiness.ready();
+        self.inner.readiness.set_ready();
     }
 
     /// Records that the session ended, and marks the worker as not ready.
-    pub fn left(&self, why: &str) {
+    pub fn record_disconnect(&self, why: &str) {
         self.inner.connected.set(0);
-        self.inner.readiness.not_ready(why);
+        self.inner.readiness.set_not_ready(why);
     }
 
     /// Records the row count and timings of a finished `Compute` command.
-    pub fn answered(&self, answer: &Answer) {
-        self.inner.answers.inc();
-        self.inner.rows.inc_by(answer.rows);
-        self.inner.read_bytes.inc_by(answer.bytes_read);
-        self.inner.read.add_ns(answer.read_ns);
-        self.inner.compute.add_ns(answer.compute_ns);
-        self.inner.merge.add_ns(answer.merge_ns);
+    pub fn record_result(&self, result: &ComputeResult) {
+        self.inner.computed_commands.inc();
+        self.inner.rows.inc_by(result.rows);
+        self.inner.read_bytes.inc_by(result.bytes_read);
+        self.inner.read.add_ns(result.read_ns);
+        self.inner.compute.add_ns(result.compute_ns);
+        self.inner.merge.add_ns(result.merge_ns);
     }
 
     /// Records a message with partials that was sent to the coordinator.
-    pub fn pushed(&self, blocks: usize, bytes: usize) {
+    pub fn record_push(&self, blocks: usize, bytes: usize) {
         self.inner.pushes.inc();
         self.inner.blocks.inc_by(blocks as u64);
         self.inner.pushed_bytes.inc_by(bytes as u64);
@@ -135,19 +143,19 @@ impl Metrics {
     /// Returns the bytes of state that were written and read, and the number of discards.
     #[cfg(test)]
     pub(crate) fn state_counts(&self) -> [u64; 3] {
-        [&self.inner.state_written_bytes, &self.inner.state_read_bytes, &self.inner.state_discards].map(Count::get)
+        [&self.inner.state_written_bytes, &self.inner.state_read_bytes, &self.inner.state_discards].map(CounterMetric::get)
     }
 
     /// Counts a shard that could not be computed.
     pub fn shard_failed(&self, retry: bool) {
-        self.inner.failures.of(if retry { "yes" } else { "no" }).inc();
+        self.inner.failures.with_label(if retry { "yes" } else { "no" }).inc();
     }
 }
 
 /// The admin endpoints of a worker.
 pub struct WorkerPages {
     /// The worker's metrics.
-    pub metrics: Metrics,
+    pub metrics: WorkerMetrics,
     /// The cache whose size is reported.
     pub cache: ShardCache,
     /// The memory budget whose usage is reported.
@@ -155,20 +163,20 @@ pub struct WorkerPages {
 }
 
 #[tonic::async_trait]
-impl Pages for WorkerPages {
+impl AdminPages for WorkerPages {
     async fn metrics(&self) -> Result<String, String> {
         let (cached, spilled) = self.cache.sizes();
         let inner = &self.metrics.inner;
-        let levels = [
+        let gauges = [
             (&inner.cache_bytes, cached),
             (&inner.spilled_bytes, spilled),
             (&inner.budget_bytes, self.budget.limit()),
             (&inner.budget_used_bytes, self.budget.used()),
         ];
-        for (level, bytes) in levels {
-            level.set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        for (gauge, bytes) in gauges {
+            gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
-        inner.exposition.text()
+        inner.registry.text()
     }
 
     async fn live(&self) -> Result<(), String> {
@@ -187,18 +195,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_happens_is_counted() {
-        let (metrics, folder) = (Metrics::new(), tempfile::tempdir().unwrap());
+    async fn events_update_metrics_and_readiness() {
+        let (metrics, folder) = (WorkerMetrics::new(), tempfile::tempdir().unwrap());
         let budget = MemoryBudget::new(1 << 20);
         let cache = ShardCache::new(budget.clone(), folder.path());
         let pages = WorkerPages { metrics: metrics.clone(), cache, budget };
         assert_eq!(pages.ready().await.unwrap_err(), "it has not joined a cluster yet");
-        metrics.joined();
-        metrics.answered(&Answer { rows: 7, read_ns: 500_000_000, bytes_read: 9, ..Answer::default() });
-        metrics.pushed(2, 100);
+        metrics.record_join();
+        metrics.record_result(&ComputeResult { rows: 7, read_ns: 500_000_000, bytes_read: 9, ..ComputeResult::default() });
+        metrics.record_push(2, 100);
         metrics.shard_failed(true);
         assert_eq!(pages.ready().await, Ok(()));
-        metrics.left("it is draining");
+        metrics.record_disconnect("it is draining");
         assert_eq!(pages.ready().await.unwrap_err(), "it is draining");
         let text = pages.metrics().await.unwrap();
         for line in [

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sheaf_dataflow::stores::StoreOptions;
-use sheaf_runtime::connect::Target;
+use sheaf_runtime::connect::ConnectionTarget;
+use sheaf_storage::stores::StoreOptions;
 
 /// The configuration of a worker.
 #[derive(Debug, Clone)]
 pub struct WorkerOptions {
     /// The coordinator's address and the credentials to use.
-    pub join: Target,
+    pub join: ConnectionTarget,
     /// The number of threads for reading and computing. At least one is used.
     pub threads: usize,
     /// The memory limit of the process, in bytes.
@@ -27,7 +27,7 @@ pub struct WorkerOptions {
     /// The worker's display name.
     pub name: String,
     /// The time without a coordinator after which the worker exits. If `None`, it retries forever.
-    pub give_up_after: Option<Duration>,
+    pub reconnect_timeout: Option<Duration>,
     /// The time to finish work in progress when draining. After that, the coordinator reassigns the work.
     pub drain_timeout: Duration,
     /// The ID of a parent process. If set, the worker is killed when that process exits for any reason.

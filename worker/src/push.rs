@@ -3,61 +3,66 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use sheaf_cluster::id::{Stage, Token};
-use sheaf_learn::tree::cover;
+use sheaf_cluster::id::{FencingToken, StageId};
+use sheaf_learn::reduction_tree::covering_blocks;
 use sheaf_proto::v1::{self, BlockValue};
 
-use crate::control_client::Client;
-use crate::stage::{Answer, Bench};
+use crate::control_client::CoordinatorClient;
+use crate::stage::{ComputeResult, WorkerResources};
 
 /// Identifies the worker, stage, step and lease that uploaded values belong to.
-pub(crate) struct Address {
+pub(crate) struct PushHeader {
     /// The sender.
     pub worker: u64,
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The step of the stage.
     pub step: u64,
     /// The fencing token of the lease under which the values were computed.
-    pub token: Token,
+    pub token: FencingToken,
 }
 
 /// Sends all partials of a result. The timings go with the first message.
-pub(crate) async fn push(client: &mut Client, address: &Address, answer: Answer, bench: &Bench) -> Result<(), tonic::Status> {
+pub(crate) async fn push_partials(
+    client: &mut CoordinatorClient,
+    address: &PushHeader,
+    result: ComputeResult,
+    resources: &WorkerResources,
+) -> Result<(), tonic::Status> {
     let spent = v1::Spent {
-        read_ns: answer.read_ns,
-        compute_ns: answer.compute_ns,
-        merge_ns: answer.merge_ns,
-        rows: answer.rows,
-        bytes_read: answer.bytes_read,
-        fetch_ns: answer.fetch_ns,
+        read_ns: result.read_ns,
+        compute_ns: result.compute_ns,
+        merge_ns: result.merge_ns,
+        rows: result.rows,
+        bytes_read: result.bytes_read,
+        fetch_ns: result.fetch_ns,
     };
     // Hold the memory reservation until the last block is sent.
-    let Answer { blocks, shards, grant: _grant, .. } = answer;
+    let ComputeResult { blocks, shards, grant: _grant, .. } = result;
     let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shards, value)).collect();
-    send(client, address, values, Some(spent), bench).await
+    send(client, address, values, Some(spent), resources).await
 }
 
 /// Sends the result of a partition that this worker owns.
 pub(crate) async fn push_result(
-    client: &mut Client,
-    address: &Address,
+    client: &mut CoordinatorClient,
+    address: &PushHeader,
     partition: u32,
     result: Vec<u8>,
-    bench: &Bench,
+    resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
     let value = BlockValue { partition: Some(partition), present: true, value: result.into(), ..BlockValue::default() };
-    send(client, address, vec![value], None, bench).await
+    send(client, address, vec![value], None, resources).await
 }
 
 async fn send(
-    client: &mut Client,
-    address: &Address,
+    client: &mut CoordinatorClient,
+    address: &PushHeader,
     values: Vec<BlockValue>,
     mut spent: Option<v1::Spent>,
-    bench: &Bench,
+    resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
-    for blocks in batch_values(values, bench.upload_bytes()) {
+    for blocks in batch_values(values, resources.upload_bytes()) {
         let (count, bytes) = (blocks.len(), blocks.iter().map(|block| block.value.len()).sum());
         let request = v1::PushBlocksRequest {
             worker: address.worker,
@@ -68,7 +73,7 @@ async fn send(
             spent: spent.take(),
         };
         // Count before sending, because the last block of a stage closes the stage and cancels this task.
-        bench.metrics.pushed(count, bytes);
+        resources.metrics.record_push(count, bytes);
         client.push_blocks(request).await?;
     }
     Ok(())
@@ -78,33 +83,33 @@ async fn send(
 fn describe_partial(range: Range<u32>, shards: u32, value: Option<Vec<u8>>) -> BlockValue {
     let value =
         BlockValue { present: value.is_some(), value: value.map(Bytes::from).unwrap_or_default(), ..BlockValue::default() };
-    match cover(range.clone(), shards)[..] {
+    match covering_blocks(range.clone(), shards)[..] {
         [block] => BlockValue { block: Some(v1::Block { level: block.level, index: block.index }), ..value },
         _ => BlockValue { range: Some(v1::ShardRange { start: range.start, end: range.end }), ..value },
     }
 }
 
 /// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own.
-pub(crate) fn batch_values(values: Vec<BlockValue>, most: usize) -> Vec<Vec<BlockValue>> {
+pub(crate) fn batch_values(values: Vec<BlockValue>, max_bytes: usize) -> Vec<Vec<BlockValue>> {
     let mut out: Vec<Vec<BlockValue>> = Vec::new();
-    let mut room = 0;
-    for mut whole in values {
-        if whole.value.len() > most {
-            let mut rest = std::mem::take(&mut whole.value);
+    let mut free_bytes = 0;
+    for mut block in values {
+        if block.value.len() > max_bytes {
+            let mut rest = std::mem::take(&mut block.value);
             while !rest.is_empty() {
-                let value = rest.split_to(rest.len().min(most));
-                out.push(vec![BlockValue { value, more: rest.len() as u64, ..whole.clone() }]);
+                let value = rest.split_to(rest.len().min(max_bytes));
+                out.push(vec![BlockValue { value, more: rest.len() as u64, ..block.clone() }]);
             }
-            room = 0;
+            free_bytes = 0;
             continue;
         }
-        if room < whole.value.len().max(1) {
+        if free_bytes < block.value.len().max(1) {
             out.push(Vec::new());
-            room = most;
+            free_bytes = max_bytes;
         }
-        room -= whole.value.len();
+        free_bytes -= block.value.len();
         if let Some(last) = out.last_mut() {
-            last.push(whole);
+            last.push(block);
         }
     }
     out
@@ -115,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_share_messages_and_large_ones_are_cut() {
+    fn small_blocks_are_batched_and_large_ones_are_split() {
         let sizes = [Some(3), None, Some(4), Some(5), Some(25), Some(1), Some(10)];
         let blocks = sizes.iter().zip(0..).map(|(size, i)| describe_partial(i..i + 1, 7, size.map(|size| (0..size).collect())));
         let sent = batch_values(blocks.collect(), 10);

@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest};
-use sheaf_query::{ExecutorOptions, Member, QueryExecutor, QueryMemory};
-use sheaf_runtime::auth::{Door, GuardLayer, Role};
-use sheaf_runtime::connect::{self, Channel, ClusterPeers, Target, Trust, check_listen};
+use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
+use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
+use sheaf_runtime::connect::{self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen};
 use sheaf_runtime::listen::accept;
 use sheaf_runtime::tls::ServerTls;
 use tokio::net::TcpListener;
@@ -23,63 +23,63 @@ use tonic::Streaming;
 use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
-use crate::control_client::Client;
+use crate::control_client::CoordinatorClient;
 use crate::options::WorkerOptions;
-use crate::stage::Bench;
+use crate::stage::WorkerResources;
 
 /// The delay before the executor registers again after losing its stream.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The divisor of the memory budget that gives the share of queries: half.
-const SHARE: u64 = 2;
+const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The minimum memory for query tasks, in bytes. Sorts cannot run with less.
-const LEAST: u64 = 32 << 20;
+const MIN_QUERY_MEMORY_BYTES: u64 = 32 << 20;
 
 /// Counts registrations, so that each one gets a unique executor name.
-static STAY: AtomicU64 = AtomicU64::new(0);
+static NEXT_REGISTRATION: AtomicU64 = AtomicU64::new(0);
 
 /// The worker's query executor and its shuffle server. It is cheap to clone.
 #[derive(Clone)]
-pub struct Queries {
+pub struct WorkerQueryService {
     executor: QueryExecutor,
     /// The `HOST:PORT` at which other workers reach this one.
     pub(crate) address: String,
     threads: u32,
     memory: u64,
     /// The current registration with the scheduler.
-    stay: Arc<Mutex<Part>>,
+    registration: Arc<Mutex<RegistrationState>>,
     _server: Arc<AbortOnDropHandle<()>>,
 }
 
 /// The state of this executor's registration with the Ballista scheduler.
 #[derive(Debug, Default)]
-struct Part {
+struct RegistrationState {
     /// The executor's name while it is registered.
     name: Option<String>,
     /// Whether the worker is draining, in which case it does not register again.
-    leaving: bool,
+    is_draining: bool,
 }
 
-impl Queries {
+impl WorkerQueryService {
     /// Starts the server for other workers. No tasks run until [`WorkerQueryService::run_executor`] is called.
-    pub async fn start(options: &WorkerOptions, bench: &Bench, folder: &Path) -> anyhow::Result<Self> {
-        let (trust, cache, stores) = (&options.join.trust, &bench.cache, &bench.stores);
+    pub async fn start(options: &WorkerOptions, resources: &WorkerResources, folder: &Path) -> anyhow::Result<Self> {
+        let (trust, cache, stores) = (&options.join.trust, &resources.cache, &resources.stores);
         let listen = match options.listen {
             Some(listen) => listen,
             None => default_listen(&options.join)?,
         };
         check_listen(listen, trust)?;
-        let (door, tls) = match trust {
-            Trust::Secret(secret) => (Door::secret(secret), None),
-            Trust::Tls(files) => (Door::Certificate, Some(ServerTls::open(files.clone(), Role::Worker)?)),
+        let (auth, tls) = match trust {
+            ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
+            ClusterCredentials::Tls(files) => (AuthMethod::Certificate, Some(ServerTls::open(files.clone(), PeerRole::Worker)?)),
         };
         let listener = TcpListener::bind(listen).await.with_context(|| format!("listen on {listen}"))?;
         let address = listener.local_addr()?;
         let host = match &options.advertise {
             Some(host) => host.clone(),
-            None => reachable(&options.join, address.ip())?.to_string(),
+            None => find_advertised_address(&options.join, address.ip())?.to_string(),
         };
         let (threads, memory) = (options.threads as u32, cache.budget().limit());
-        let task_slots = Member { threads, memory }.task_slots();
+        let task_slots = QueryWorker { threads, memory }.task_slots();
         if task_slots < options.threads {
             info!(threads, task_slots, "queries run fewer tasks than there are threads; raise --memory to use all threads");
         }
@@ -87,90 +87,92 @@ impl Queries {
             host: host.clone(),
             port: address.port(),
             task_slots,
-            folder: folder.join("queries"),
+            directory: folder.join("queries"),
             stores: stores.clone(),
             runtime: tokio::runtime::Handle::current(),
         };
-        let connector = ClusterPeers::of_worker(trust.clone());
+        let connector = ClusterPeers::for_worker(trust.clone());
         let peers = Arc::new(move |address: String| {
             let connector = connector.clone();
-            async move { connector.open_channel(&address).await.map(sheaf_query::peer) }
+            async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
-        let executor = QueryExecutor::new(executor, peers, Arc::new(Share { cache: cache.clone() }))?;
-        let routes = executor.routes().add_service(bench.exchange.create_service(bench));
+        let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone() }))?;
+        let routes = executor.routes().add_service(resources.exchange.create_service(resources));
         let serving = async move {
-            let served = connect::server().layer(GuardLayer::new(door)).add_routes(routes);
+            let served = connect::server().layer(AuthLayer::new(auth)).add_routes(routes);
             if let Err(error) = served.serve_with_incoming(accept(listener, tls)).await {
                 warn!(%error, "the shuffle server stopped");
             }
         };
         info!(%address, host, "serving shuffle data to other workers");
-        let server = Arc::new(AbortOnDropHandle::new(bench.network.spawn(serving)));
+        let server = Arc::new(AbortOnDropHandle::new(resources.network.spawn(serving)));
         let address = match host.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
             Err(_) => format!("{host}:{}", address.port()),
         };
-        Ok(Self { executor, address, threads, memory, stay: Arc::default(), _server: server })
+        Ok(Self { executor, address, threads, memory, registration: Arc::default(), _server: server })
     }
 
     /// Registers with the scheduler and runs query tasks until the future is dropped or the worker drains.
-    pub async fn take_part(self, instance: u64, worker: u64, mut client: Client, channel: Channel) {
+    pub async fn run_executor(self, instance: u64, worker: u64, mut client: CoordinatorClient, channel: ClusterChannel) {
         loop {
-            let name = Member::name(instance, worker, STAY.fetch_add(1, Ordering::Relaxed));
-            if !self.enter(&name) {
+            let name = QueryWorker::executor_id(instance, worker, NEXT_REGISTRATION.fetch_add(1, Ordering::Relaxed));
+            if !self.begin_registration(&name) {
                 return;
             }
             let request = FollowQueriesRequest { name: name.clone(), threads: self.threads, memory_bytes: self.memory };
             let why = match client.follow_queries(request).await {
                 Ok(signals) => tokio::select! {
-                    why = self.executor.stay(&name, channel.clone()) => why,
-                    why = self.follow(signals.into_inner()) => why,
+                    why = self.executor.run_session(&name, channel.clone()) => why,
+                    why = self.forward_signals(signals.into_inner()) => why,
                 },
                 Err(status) => status.message().to_owned(),
             };
-            self.part().name = None;
+            self.lock_registration().name = None;
             // Just retry. The control stream decides whether the worker is still in the cluster.
             debug!(why, "disconnected from the query scheduler; retrying");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    fn part(&self) -> MutexGuard<'_, Part> {
-        self.stay.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_registration(&self) -> MutexGuard<'_, RegistrationState> {
+        self.registration.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the name of a new registration. Returns `false` if the worker is draining.
-    fn enter(&self, name: &str) -> bool {
-        let mut part = self.part();
-        part.name = Some(name.to_owned()).filter(|_| !part.leaving);
-        part.name.is_some()
+    fn begin_registration(&self, name: &str) -> bool {
+        let mut registration = self.lock_registration();
+        registration.name = Some(name.to_owned()).filter(|_| !registration.is_draining);
+        registration.name.is_some()
     }
 
     /// Drains the executor: accepts no more tasks, finishes the running ones, and waits until no query needs its
     /// shuffle data.
-    pub async fn leave(self, mut client: Client) {
+    pub async fn drain(self, mut client: CoordinatorClient) {
         let name = {
-            let mut part = self.part();
-            part.leaving = true;
-            part.name.clone()
+            let mut registration = self.lock_registration();
+            registration.is_draining = true;
+            registration.name.clone()
         };
         let Some(name) = name else { return };
         match client.leave_queries(LeaveQueriesRequest { name }).await {
-            Ok(_) => self.executor.settle().await,
+            Ok(_) => self.executor.drain_readers().await,
             // Without the coordinator, there is no point in finishing the tasks.
-            Err(status) => debug!(why = status.message(), "cannot drain the query executor because the coordinator is unreachable"),
+            Err(status) => {
+                debug!(why = status.message(), "cannot drain the query executor because the coordinator is unreachable")
+            }
         }
         debug!("no query needs this worker any more");
     }
 
     /// Forwards the coordinator's notifications to the executor, and returns the reason why the stream ended.
-    async fn follow(&self, mut signals: Streaming<FollowQueriesResponse>) -> String {
+    async fn forward_signals(&self, mut signals: Streaming<FollowQueriesResponse>) -> String {
         loop {
             match signals.message().await {
                 Ok(Some(FollowQueriesResponse { signal })) => match signal {
                     Some(Signal::Work(_)) => self.executor.wake(),
                     Some(Signal::Cancelled(query)) => self.executor.cancel(&query),
-                    Some(Signal::Ended(query)) => self.executor.forget(&query).await,
+                    Some(Signal::Ended(query)) => self.executor.remove_query(&query).await,
                     None => {}
                 },
                 Ok(None) => return "the coordinator ended the stream".to_owned(),
@@ -182,58 +184,58 @@ impl Queries {
 
 /// Returns a free port on loopback if a secret is used or the coordinator is on loopback. Otherwise, returns a free
 /// port on all interfaces of the coordinator's address family.
-fn default_listen(join: &Target) -> anyhow::Result<SocketAddr> {
-    if matches!(join.trust, Trust::Secret(_)) {
+fn default_listen(join: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
+    if matches!(join.trust, ClusterCredentials::Secret(_)) {
         return Ok(SocketAddr::from(([127, 0, 0, 1], 0)));
     }
-    let coordinator = resolve(join)?.ip();
+    let coordinator = resolve_coordinator(join)?.ip();
     Ok(match coordinator.is_loopback() {
         true => (coordinator, 0).into(),
-        false => any(coordinator),
+        false => wildcard_address(coordinator),
     })
 }
 
 /// Returns the wildcard address with port 0 in the family of `like`. The IPv6 wildcard also accepts IPv4 connections.
-fn any(like: IpAddr) -> SocketAddr {
+fn wildcard_address(like: IpAddr) -> SocketAddr {
     if like.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() }
 }
 
-fn resolve(join: &Target) -> anyhow::Result<SocketAddr> {
+fn resolve_coordinator(join: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
     let coordinator = join.address.to_socket_addrs().context("resolve the coordinator's address")?.next();
     coordinator.context("the coordinator's address resolves to nothing")
 }
 
 /// Returns the address to advertise: the listen address or, if that is a wildcard, the local address of the route to
 /// the coordinator.
-fn reachable(join: &Target, listening: IpAddr) -> anyhow::Result<IpAddr> {
+fn find_advertised_address(join: &ConnectionTarget, listening: IpAddr) -> anyhow::Result<IpAddr> {
     if !listening.is_unspecified() {
         return Ok(listening);
     }
-    let coordinator = resolve(join)?;
+    let coordinator = resolve_coordinator(join)?;
     // Connecting a UDP socket sends no packet. It only makes the kernel select a route.
-    let socket = UdpSocket::bind(any(coordinator.ip())).context("open a socket")?;
+    let socket = UdpSocket::bind(wildcard_address(coordinator.ip())).context("open a socket")?;
     socket.connect(coordinator).context("find a route to the coordinator; give --advertise HOST")?;
     Ok(socket.local_addr()?.ip())
 }
 
 /// Reserves query memory from the same budget as the shard cache.
-struct Share {
+struct QueryMemoryShare {
     cache: ShardCache,
 }
 
-impl QueryMemory for Share {
-    fn hold(&self) -> (u64, Box<dyn Send + Sync>) {
-        let mut wanted = (self.cache.budget().limit() / SHARE).max(LEAST);
+impl QueryMemory for QueryMemoryShare {
+    fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
+        let mut wanted = (self.cache.budget().limit() / QUERY_MEMORY_DIVISOR).max(MIN_QUERY_MEMORY_BYTES);
         loop {
-            if let Some(grant) = self.cache.make_room(wanted) {
+            if let Some(grant) = self.cache.reserve_with_eviction(wanted) {
                 return (wanted, Box::new(grant));
             }
-            if wanted <= LEAST {
+            if wanted <= MIN_QUERY_MEMORY_BYTES {
                 // Shards in use cannot be evicted. Exceeding the budget slightly is better than blocking the tasks
                 // forever.
-                return (LEAST, Box::new(self.cache.budget().take(LEAST)));
+                return (MIN_QUERY_MEMORY_BYTES, Box::new(self.cache.budget().force_reserve(MIN_QUERY_MEMORY_BYTES)));
             }
-            wanted = (wanted / 2).max(LEAST);
+            wanted = (wanted / 2).max(MIN_QUERY_MEMORY_BYTES);
         }
     }
 }

@@ -11,14 +11,14 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use sheaf_learn::program::{Local, Program, Step};
+use sheaf_learn::program::{DistributedProgram, ErasedShardState, ProgramStep};
 use sheaf_learn::spill::StateSection;
-use sheaf_records::fault::Fault;
-use sheaf_runtime::memory::Grant;
+use sheaf_records::error::ExecutionError;
+use sheaf_runtime::memory::MemoryGrant;
 use tracing::warn;
 
 use crate::cache::{PartKey, ShardCache};
-use crate::metrics::Metrics;
+use crate::metrics::WorkerMetrics;
 use crate::state_file::StateFile;
 
 /// A worker repeats each warning at most this often, however many shards and stages it applies to.
@@ -42,12 +42,12 @@ impl WarningTimer {
 
 /// The step that uses the state, and the worker's resources.
 pub(crate) struct StateContext<'a> {
-    pub(crate) program: &'a dyn Program,
-    pub(crate) step: &'a dyn Step,
+    pub(crate) program: &'a dyn DistributedProgram,
+    pub(crate) step: &'a dyn ProgramStep,
     /// The cache keys of the feature columns, which state can replace in memory.
     pub(crate) columns: &'a [PartKey],
     pub(crate) cache: &'a ShardCache,
-    pub(crate) metrics: &'a Metrics,
+    pub(crate) metrics: &'a WorkerMetrics,
 }
 
 /// The state of all shards of one stage.
@@ -68,7 +68,7 @@ struct StateTable {
 
 #[derive(Default)]
 struct StateEntry {
-    resident: Option<(Local, Grant)>,
+    resident: Option<(ErasedShardState, MemoryGrant)>,
     /// Outdated while the state is resident, but kept so that a later spill need not write the constant sections again.
     file: Option<StateFile>,
     last_use: u64,
@@ -105,8 +105,8 @@ impl ShardStates {
         &self,
         context: &StateContext<'_>,
         shard: u32,
-        update: impl FnOnce(&mut Local) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        update: impl FnOnce(&mut ErasedShardState) -> Result<T, ExecutionError>,
+    ) -> Result<T, ExecutionError> {
         let (entry, now) = {
             let mut table = self.table();
             table.clock += 1;
@@ -116,17 +116,17 @@ impl ShardStates {
         let (mut local, held, working) = match resident {
             Some((local, grant)) => (local, Some(grant), None),
             None => {
-                let working = file.as_ref().map(|file| context.cache.budget().take(file.saved_bytes()));
+                let working = file.as_ref().map(|file| context.cache.budget().force_reserve(file.saved_bytes()));
                 (context.restore(shard, &mut file), None, working)
             }
         };
         let value = update(&mut local)?;
         drop(working);
 
-        let bytes = context.step.local_bytes(&local) as u64;
+        let bytes = context.step.shard_state_bytes(&local) as u64;
         let mut grant = held.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &local, bytes));
         if grant.is_none() {
-            let sections = context.step.save_local(&local);
+            let sections = context.step.save_shard_state(&local);
             // State that was last used before this shard's second-last use has missed a whole scan.
             while grant.is_none() && sections.is_some() && self.evict_idle(context, previous_use) {
                 grant = context.reserve(shard, &local, bytes);
@@ -166,7 +166,7 @@ impl ShardStates {
         let idle = self.table().take_idle(time);
         let Some((shard, mut entry)) = idle else { return false };
         if let Some((local, _grant)) = entry.resident.take() {
-            entry.file = context.spill(context.step.save_local(&local), entry.file.take());
+            entry.file = context.spill(context.step.save_shard_state(&local), entry.file.take());
         }
         self.put(shard, entry);
         true
@@ -184,38 +184,38 @@ impl ShardStates {
 
 impl StateContext<'_> {
     /// Reserves memory for a state. If the state replaces the shard's columns, those are spilled to make room.
-    fn reserve(&self, shard: u32, local: &Local, bytes: u64) -> Option<Grant> {
-        let spare = self.cache.budget().spare(bytes);
+    fn reserve(&self, shard: u32, local: &ErasedShardState, bytes: u64) -> Option<MemoryGrant> {
+        let spare = self.cache.reserve_spare(bytes);
         if spare.is_some() || self.step.reads_columns(local) {
             return spare;
         }
         self.cache.displace(self.columns, shard, bytes).unwrap_or_else(|fault| {
-            self.warn_of_disk(&fault.message);
+            self.warn_about_disk(&fault.message);
             None
         })
     }
 
     /// Reads a state back. Returns an empty state, and deletes the file, if that fails.
-    fn restore(&self, shard: u32, file: &mut Option<StateFile>) -> Local {
-        let Some(saved) = file.take() else { return self.program.local() };
+    fn restore(&self, shard: u32, file: &mut Option<StateFile>) -> ErasedShardState {
+        let Some(saved) = file.take() else { return self.program.new_shard_state() };
         let reader = saved.open().map_err(|e| e.to_string());
-        match reader.and_then(|mut reader| self.step.load_local(&mut reader).map_err(|e| e.to_string())) {
+        match reader.and_then(|mut reader| self.step.load_shard_state(&mut reader).map_err(|e| e.to_string())) {
             Ok(local) => {
                 self.metrics.state_read(saved.saved_bytes());
                 *file = Some(saved);
                 local
             }
             Err(error) => {
-                self.warn_of_disk(&format_args!("read the state of shard {shard}: {error}"));
+                self.warn_about_disk(&format_args!("read the state of shard {shard}: {error}"));
                 self.metrics.state_discarded();
-                self.program.local()
+                self.program.new_shard_state()
             }
         }
     }
 
     /// Writes a state to its file. Returns `None` if the algorithm does not spill its state or the write fails.
     fn spill(&self, sections: Option<Vec<StateSection<'_>>>, file: Option<StateFile>) -> Option<StateFile> {
-        let folder = self.cache.state_folder();
+        let folder = self.cache.state_directory();
         let save = |sections: Vec<StateSection<'_>>| file.map_or_else(|| folder.create(), Ok)?.save(&sections);
         match sections.map(save) {
             Some(Ok((file, written))) => {
@@ -229,17 +229,17 @@ impl StateContext<'_> {
                 }
                 return Some(file);
             }
-            Some(Err(error)) => self.warn_of_disk(&error),
+            Some(Err(error)) => self.warn_about_disk(&error),
             None => {}
         }
         self.metrics.state_discarded();
         None
     }
 
-    fn warn_of_disk(&self, error: &dyn Display) {
+    fn warn_about_disk(&self, error: &dyn Display) {
         if DISK_WARNING.is_due() {
             warn!(
-                folder = %self.cache.state_folder().path().display(),
+                folder = %self.cache.state_directory().path().display(),
                 %error,
                 "cannot use the spill directory for per-shard state, so it is recomputed, which is much slower; \
                  free disk space, choose another --spill directory or raise --memory"

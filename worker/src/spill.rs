@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use arrow::datatypes::{ArrowNativeType, ToByteSlice};
-use sheaf_learn::shard::{Column, Frame, Shared};
-use sheaf_records::fault::Fault;
+use sheaf_learn::shard::{EncodedColumn, ShardRowLayout, SharedSlice};
+use sheaf_records::error::ExecutionError;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::parts::Values;
+use crate::parts::PartValues;
 
 /// A spill file that is deleted when dropped.
 #[derive(Debug)]
@@ -46,9 +46,9 @@ impl Drop for SpillFile {
 
 /// A reference to one part in a spill file. The file is deleted when its last reference is dropped.
 #[derive(Debug, Clone)]
-pub struct Spilled {
+pub struct SpilledPart {
     file: Arc<SpillFile>,
-    shape: Shape,
+    shape: PartLayout,
     offset: u64,
     bytes: u64,
     checksum: u64,
@@ -56,8 +56,8 @@ pub struct Spilled {
 
 /// The type and the element counts of a spilled part.
 #[derive(Debug, Clone)]
-enum Shape {
-    Frame(Frame),
+enum PartLayout {
+    Frame(ShardRowLayout),
     F32(usize),
     F64(usize),
     Code(usize),
@@ -68,92 +68,92 @@ enum Shape {
     Ids(usize),
 }
 
-impl Spilled {
+impl SpilledPart {
     /// Returns the size on disk, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Reads the part back and verifies its checksum.
-    pub fn read(&self) -> Result<Values, Fault> {
+    pub fn read(&self) -> Result<PartValues, ExecutionError> {
         let path = &self.file.path;
         let read = || {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(self.offset))?;
-            let mut reader = Reader { file, hash: Xxh3::new() };
-            Ok((reader.values(&self.shape)?, reader.hash.digest()))
+            let mut reader = PartReader { file, hash: Xxh3::new() };
+            Ok((reader.read_part(&self.shape)?, reader.hash.digest()))
         };
         let (values, checksum) =
-            read().map_err(|e: std::io::Error| retry(format!("read spilled shard {}: {e}", path.display())))?;
+            read().map_err(|e: std::io::Error| retryable_fault(format!("read spilled shard {}: {e}", path.display())))?;
         match checksum == self.checksum {
             true => Ok(values),
-            false => Err(retry(format!("spilled shard {} is damaged: its checksum differs", path.display()))),
+            false => Err(retryable_fault(format!("spilled shard {} is damaged: its checksum differs", path.display()))),
         }
     }
 }
 
 /// Writes parts of a shard to a new file at `path`. If that fails, the partial file is deleted to free the disk space.
-pub fn write(path: &Path, shard: u32, parts: &[Values]) -> Result<Vec<Spilled>, Fault> {
-    let bytes: u64 = parts.iter().map(Values::bytes).sum();
+pub fn write(path: &Path, shard: u32, parts: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
+    let bytes: u64 = parts.iter().map(PartValues::bytes).sum();
     let failed = |e: std::io::Error| {
         let folder = path.parent().unwrap_or(path).display();
         let help = "free disk space, or give the worker another --spill directory or more --memory";
-        Fault { own: true, ..retry(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
+        ExecutionError { own: true, ..retryable_fault(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
     };
     let (owner, file) = SpillFile::create(path).map_err(failed)?;
     // From here on, an early return drops the owner and deletes the file.
     let owner = Arc::new(owner);
-    let mut writer = Writer { file: BufWriter::with_capacity(1 << 20, file), hash: Xxh3::new(), bytes: 0 };
+    let mut writer = PartWriter { file: BufWriter::with_capacity(1 << 20, file), hash: Xxh3::new(), bytes: 0 };
     let mut out = Vec::new();
     let mut offset = 0;
     for values in parts {
-        let shape = writer.values(values).map_err(failed)?;
+        let shape = writer.write_part(values).map_err(failed)?;
         let checksum = std::mem::replace(&mut writer.hash, Xxh3::new()).digest();
         let bytes = std::mem::take(&mut writer.bytes);
-        out.push(Spilled { file: Arc::clone(&owner), shape, offset, bytes, checksum });
+        out.push(SpilledPart { file: Arc::clone(&owner), shape, offset, bytes, checksum });
         offset += bytes;
     }
     writer.file.flush().map_err(failed)?;
     Ok(out)
 }
 
-struct Writer {
+struct PartWriter {
     file: BufWriter<File>,
     hash: Xxh3,
     bytes: u64,
 }
 
-impl Writer {
-    fn values(&mut self, values: &Values) -> std::io::Result<Shape> {
+impl PartWriter {
+    fn write_part(&mut self, values: &PartValues) -> std::io::Result<PartLayout> {
         Ok(match values {
-            Values::Frame(frame) => Shape::Frame(frame.clone()),
-            Values::Column(Column::F32(v)) => Shape::F32(self.plain(v)?),
-            Values::Column(Column::F64(v)) => Shape::F64(self.plain(v)?),
-            Values::Column(Column::Code(v)) => Shape::Code(self.plain(v)?),
-            Values::Column(Column::Sparse { offsets, entries }) => {
-                let slots: Vec<u32> = entries.iter().map(|(slot, _)| *slot).collect();
+            PartValues::Frame(frame) => PartLayout::Frame(frame.clone()),
+            PartValues::Column(EncodedColumn::F32(v)) => PartLayout::F32(self.write_slice(v)?),
+            PartValues::Column(EncodedColumn::F64(v)) => PartLayout::F64(self.write_slice(v)?),
+            PartValues::Column(EncodedColumn::Code(v)) => PartLayout::Code(self.write_slice(v)?),
+            PartValues::Column(EncodedColumn::Sparse { offsets, entries }) => {
+                let indices: Vec<u32> = entries.iter().map(|(slot, _)| *slot).collect();
                 let numbers: Vec<f32> = entries.iter().map(|(_, number)| *number).collect();
-                let offsets = self.plain(offsets)?;
-                self.plain(&slots)?;
-                Shape::Sparse { offsets, entries: self.plain(&numbers)? }
+                let offsets = self.write_slice(offsets)?;
+                self.write_slice(&indices)?;
+                PartLayout::Sparse { offsets, entries: self.write_slice(&numbers)? }
             }
-            Values::Column(Column::Packed { offsets, entries }) => {
-                Shape::Packed { offsets: self.plain(offsets)?, entries: self.plain(entries)? }
+            PartValues::Column(EncodedColumn::Packed { offsets, entries }) => {
+                PartLayout::Packed { offsets: self.write_slice(offsets)?, entries: self.write_slice(entries)? }
             }
-            Values::Column(Column::Bytes { codes, values }) => {
-                let codes = self.plain(codes)?;
+            PartValues::Column(EncodedColumn::Bytes { codes, values }) => {
+                let codes = self.write_slice(codes)?;
                 values.iter().try_for_each(|value| self.put(value))?;
-                Shape::Bytes { codes, lengths: values.iter().map(|value| value.len() as u32).collect() }
+                PartLayout::Bytes { codes, lengths: values.iter().map(|value| value.len() as u32).collect() }
             }
-            Values::Numbers(v) => Shape::Numbers(self.plain(v)?),
-            Values::Ids(v) => {
+            PartValues::Numbers(v) => PartLayout::Numbers(self.write_slice(v)?),
+            PartValues::Ids(v) => {
                 let ids: Vec<i128> = v.iter().map(|id| *id as i128).collect();
-                Shape::Ids(self.plain(&ids)?)
+                PartLayout::Ids(self.write_slice(&ids)?)
             }
         })
     }
 
-    fn plain<T: ArrowNativeType>(&mut self, values: &[T]) -> std::io::Result<usize> {
+    fn write_slice<T: ArrowNativeType>(&mut self, values: &[T]) -> std::io::Result<usize> {
         self.put(values.to_byte_slice())?;
         Ok(values.len())
     }
@@ -165,40 +165,40 @@ impl Writer {
     }
 }
 
-struct Reader {
+struct PartReader {
     file: File,
     hash: Xxh3,
 }
 
-impl Reader {
-    fn values(&mut self, shape: &Shape) -> std::io::Result<Values> {
+impl PartReader {
+    fn read_part(&mut self, shape: &PartLayout) -> std::io::Result<PartValues> {
         Ok(match shape {
-            Shape::Frame(frame) => Values::Frame(frame.clone()),
-            Shape::F32(n) => Values::Column(Column::F32(self.plain(*n)?.into())),
-            Shape::F64(n) => Values::Column(Column::F64(self.plain(*n)?.into())),
-            Shape::Code(n) => Values::Column(Column::Code(self.plain(*n)?.into())),
-            Shape::Sparse { offsets, entries } => {
-                let offsets: Shared<u32> = self.plain(*offsets)?.into();
-                let (slots, numbers) = (self.plain::<u32>(*entries)?, self.plain::<f32>(*entries)?);
-                Values::Column(Column::Sparse { offsets, entries: slots.into_iter().zip(numbers).collect() })
+            PartLayout::Frame(frame) => PartValues::Frame(frame.clone()),
+            PartLayout::F32(n) => PartValues::Column(EncodedColumn::F32(self.read_vec(*n)?.into())),
+            PartLayout::F64(n) => PartValues::Column(EncodedColumn::F64(self.read_vec(*n)?.into())),
+            PartLayout::Code(n) => PartValues::Column(EncodedColumn::Code(self.read_vec(*n)?.into())),
+            PartLayout::Sparse { offsets, entries } => {
+                let offsets: SharedSlice<u32> = self.read_vec(*offsets)?.into();
+                let (indices, numbers) = (self.read_vec::<u32>(*entries)?, self.read_vec::<f32>(*entries)?);
+                PartValues::Column(EncodedColumn::Sparse { offsets, entries: indices.into_iter().zip(numbers).collect() })
             }
-            Shape::Packed { offsets, entries } => {
-                let offsets = self.plain(*offsets)?.into();
-                Values::Column(Column::Packed { offsets, entries: self.plain(*entries)?.into() })
+            PartLayout::Packed { offsets, entries } => {
+                let offsets = self.read_vec(*offsets)?.into();
+                PartValues::Column(EncodedColumn::Packed { offsets, entries: self.read_vec(*entries)?.into() })
             }
-            Shape::Bytes { codes, lengths } => {
-                let codes = self.plain(*codes)?.into();
-                let value = |length: &u32| Ok(self.plain::<u8>(*length as usize)?.into_boxed_slice());
+            PartLayout::Bytes { codes, lengths } => {
+                let codes = self.read_vec(*codes)?.into();
+                let value = |length: &u32| Ok(self.read_vec::<u8>(*length as usize)?.into_boxed_slice());
                 let values = lengths.iter().map(value).collect::<std::io::Result<Vec<_>>>()?;
-                Values::Column(Column::Bytes { codes, values: values.into() })
+                PartValues::Column(EncodedColumn::Bytes { codes, values: values.into() })
             }
-            Shape::Numbers(n) => Values::Numbers(self.plain(*n)?.into()),
-            Shape::Ids(n) => Values::Ids(self.plain::<i128>(*n)?.into_iter().map(|id| id as u128).collect()),
+            PartLayout::Numbers(n) => PartValues::Numbers(self.read_vec(*n)?.into()),
+            PartLayout::Ids(n) => PartValues::Ids(self.read_vec::<i128>(*n)?.into_iter().map(|id| id as u128).collect()),
         })
     }
 
     /// Reads `count` values directly into their final buffer.
-    fn plain<T: ArrowNativeType>(&mut self, count: usize) -> std::io::Result<Vec<T>> {
+    fn read_vec<T: ArrowNativeType>(&mut self, count: usize) -> std::io::Result<Vec<T>> {
         let mut buffer = MutableBuffer::from(vec![T::default(); count]);
         self.file.read_exact(buffer.as_slice_mut())?;
         self.hash.update(buffer.as_slice());
@@ -206,8 +206,8 @@ impl Reader {
     }
 }
 
-fn retry(message: String) -> Fault {
-    Fault { retry: true, ..Fault::internal(message) }
+fn retryable_fault(message: String) -> ExecutionError {
+    ExecutionError { retry: true, ..ExecutionError::internal(message) }
 }
 
 #[cfg(test)]
@@ -215,26 +215,26 @@ fn retry(message: String) -> Fault {
 mod tests {
     use super::*;
 
-    fn every_kind() -> Vec<Values> {
+    fn every_kind() -> Vec<PartValues> {
         vec![
-            Values::Frame(Frame { segments: [2, 0, 1], folds: vec![1, 1] }),
-            Values::Column(Column::F32(vec![1.5, f32::NAN, -0.0].into())),
-            Values::Column(Column::F64(vec![f64::NAN, 0.1, f64::NEG_INFINITY].into())),
-            Values::Column(Column::Code(vec![0, u32::MAX, 7].into())),
-            Values::Column(Column::Sparse {
+            PartValues::Frame(ShardRowLayout { split_rows: [2, 0, 1], folds: vec![1, 1] }),
+            PartValues::Column(EncodedColumn::F32(vec![1.5, f32::NAN, -0.0].into())),
+            PartValues::Column(EncodedColumn::F64(vec![f64::NAN, 0.1, f64::NEG_INFINITY].into())),
+            PartValues::Column(EncodedColumn::Code(vec![0, u32::MAX, 7].into())),
+            PartValues::Column(EncodedColumn::Sparse {
                 offsets: vec![0, 1, 1, 3].into(),
                 entries: vec![(2, 1.0), (0, -2.5), (1, 4.0)].into(),
             }),
-            Values::Column(Column::sparse(vec![0, 1, 1, 3], vec![(2, 1.0), (0, -3.0), (1, 4.0)])),
-            Values::Column(Column::bytes_of([Some(Box::from(&b"grocery"[..])), None, Some(Box::default())])),
-            Values::Numbers(vec![0.0, 1.0, 1.0].into()),
-            Values::Ids(vec![0, u128::MAX, 1 << 100].into()),
-            Values::Column(Column::F32(Vec::new().into())),
+            PartValues::Column(EncodedColumn::sparse(vec![0, 1, 1, 3], vec![(2, 1.0), (0, -3.0), (1, 4.0)])),
+            PartValues::Column(EncodedColumn::from_byte_values([Some(Box::from(&b"grocery"[..])), None, Some(Box::default())])),
+            PartValues::Numbers(vec![0.0, 1.0, 1.0].into()),
+            PartValues::Ids(vec![0, u128::MAX, 1 << 100].into()),
+            PartValues::Column(EncodedColumn::F32(Vec::new().into())),
         ]
     }
 
     #[test]
-    fn parts_come_back_and_the_file_goes_with_the_last() {
+    fn parts_round_trip_and_the_last_reference_deletes_the_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("0.parts");
         let parts = every_kind();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_noticed() {
+    fn corruption_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("0.parts");
         let spilled = write(&path, 0, &every_kind()).unwrap();

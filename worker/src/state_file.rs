@@ -22,13 +22,13 @@ const RESERVE_SHARE: u64 = 20;
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 
 /// The state files in a worker's spill directory.
-pub(crate) struct StateFolder {
+pub(crate) struct StateDirectory {
     path: PathBuf,
     next_file: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl StateFolder {
+impl StateDirectory {
     /// Uses an existing directory that belongs to this process.
     pub(crate) fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), next_file: AtomicU64::new(0), bytes: AtomicU64::new(0) }
@@ -87,7 +87,7 @@ struct SectionEntry {
 
 /// The spilled state of one shard. The file is deleted when this is dropped.
 pub(crate) struct StateFile {
-    folder: Arc<StateFolder>,
+    folder: Arc<StateDirectory>,
     file: SpillFile,
     sections: Vec<SectionEntry>,
     /// The size of the file, which never shrinks.

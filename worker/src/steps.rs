@@ -12,34 +12,34 @@ use std::time::Instant;
 use bytes::Bytes;
 use rayon::prelude::*;
 use sheaf_dataflow::pages::StageDataset;
-use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::session::create_session;
-use sheaf_dataflow::view::{CompiledView, Part, View};
-use sheaf_learn::algorithm::Exchange;
-use sheaf_learn::program::{Chapters, Local, Partial, Program, Step};
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::view::{CompiledView, EncodingSpec, ShardPart};
+use sheaf_learn::algorithm::MergeStrategy;
+use sheaf_learn::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
 use sheaf_learn::shard::EncodedShard;
 use sheaf_records::canonical;
-use sheaf_records::fault::Fault;
-use sheaf_runtime::memory::Grant;
+use sheaf_records::error::ExecutionError;
+use sheaf_runtime::memory::MemoryGrant;
+use sheaf_sql::session::create_session;
 use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 
-use crate::cache::{InUse, Needed, PartKey, ShardCache};
+use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
+use crate::cache::{PartKey, PartUsageGuard, PinnedShards, ShardCache};
 use crate::error::{ShardFault, retryable};
 use crate::exchange::{OwnerCaches, SplitPartial};
-use crate::leaves::{Merged, merged};
-use crate::parts::put_together;
+use crate::partial_merge::{MergedPartials, compute_and_merge};
+use crate::parts::assemble_shard;
 use crate::shard_state::{ShardStates, StateContext};
-use crate::stage::Bench;
-use crate::sums::{Room, Summed, sums};
-use crate::timing::nanos;
+use crate::stage::WorkerResources;
+use crate::timing::elapsed_nanos;
 
 /// The input of a step, with the broadcast variables that were fetched for it.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct FetchedStepInput {
     /// The encoded step input.
     pub message: Bytes,
     /// The number of broadcast variables that the step uses.
-    pub chapters: u32,
+    pub broadcast_count: u32,
     /// The index of the first variable in `fetched`.
     pub first: u32,
     /// The encoded broadcast variables that this worker did not have yet.
@@ -49,45 +49,45 @@ pub struct Told {
 }
 
 /// The state of an iterative stage.
-pub(crate) struct Steps {
+pub(crate) struct IterativeStage {
     dataset: StageDataset,
-    view: View,
-    parts: Vec<Part>,
+    view: EncodingSpec,
+    parts: Vec<ShardPart>,
     pub(crate) keys: Vec<PartKey>,
     /// The parts other than the feature columns, and their cache keys.
-    frame: (Vec<Part>, Vec<PartKey>),
+    non_column_parts: (Vec<ShardPart>, Vec<PartKey>),
     /// The cache keys of the feature columns.
     columns: Vec<PartKey>,
-    in_use: InUse,
+    in_use: PartUsageGuard,
     /// The shard indices at which load units start.
     pub(crate) boundaries: Vec<u32>,
-    program: Box<dyn Program>,
+    program: Box<dyn DistributedProgram>,
     /// The broadcast variables, decoded once for all steps. An abandoned step may still be reading them, so appending
     /// waits for the write lock.
-    chapters: Arc<RwLock<Kept>>,
-    locals: ShardStates,
+    broadcasts: Arc<RwLock<CachedBroadcasts>>,
+    shard_states: ShardStates,
     pub(crate) owner_caches: OwnerCaches,
     /// The encoder for each combination of missing parts, keyed by their positions in `parts`.
-    encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<Encoder>>>>,
+    encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<PartEncoder>>>>,
 }
 
 /// Decoded broadcast variables and their memory reservations. The reservations use the encoded sizes, and are skipped
 /// if they do not fit.
-struct Kept {
-    chapters: Chapters,
-    grants: Vec<Grant>,
+struct CachedBroadcasts {
+    variables: BroadcastVariables,
+    grants: Vec<MemoryGrant>,
 }
 
 /// Reads and encodes some parts of a view.
-pub(crate) struct Encoder {
-    pub(crate) reader: Reader,
+pub(crate) struct PartEncoder {
+    pub(crate) reader: ShardReader,
     pub(crate) view: CompiledView,
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<ShardPart>,
     pub(crate) keys: Vec<PartKey>,
 }
 
 /// The encoded partials of one step, with its row count and timings.
-pub(crate) struct Computed {
+pub(crate) struct ComputedStep {
     pub(crate) blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
     pub(crate) split: Vec<SplitPartial>,
     pub(crate) rows: u64,
@@ -96,148 +96,180 @@ pub(crate) struct Computed {
 }
 
 /// Ranges of shards with their partials.
-type Sums = Vec<(Range<u32>, Option<Summed<Partial>>)>;
+type RangePartials = Vec<(Range<u32>, Option<ReservedPartial<ErasedPartial>>)>;
 
 /// A read lock on the broadcast variables.
-pub(crate) struct Reading(OwnedRwLockReadGuard<Kept>);
+pub(crate) struct BroadcastReadGuard(OwnedRwLockReadGuard<CachedBroadcasts>);
 
-impl Reading {
-    pub(crate) fn chapters(&self) -> &Chapters {
-        &self.0.chapters
+impl BroadcastReadGuard {
+    pub(crate) fn variables(&self) -> &BroadcastVariables {
+        &self.0.variables
     }
 }
 
-impl Steps {
-    pub(crate) async fn open(dataset: StageDataset, view: View, program: Box<dyn Program>, bench: &Bench) -> Result<Self, Fault> {
-        let fingerprint = dataset.outline().fingerprint();
-        let (parts, names): (Vec<Part>, Vec<String>) = view.parts().into_iter().unzip();
-        let key = |name: String| canonical::hash(&(&fingerprint, name)).map(PartKey::from).map_err(Fault::internal);
+impl IterativeStage {
+    pub(crate) async fn open(
+        dataset: StageDataset,
+        view: EncodingSpec,
+        program: Box<dyn DistributedProgram>,
+        resources: &WorkerResources,
+    ) -> Result<Self, ExecutionError> {
+        let fingerprint = dataset.without_paged_files().fingerprint();
+        let (parts, names): (Vec<ShardPart>, Vec<String>) = view.parts().into_iter().unzip();
+        let key = |name: String| canonical::hash(&(&fingerprint, name)).map(PartKey::from).map_err(ExecutionError::internal);
         let keys = names.into_iter().map(key).collect::<Result<Vec<_>, _>>()?;
         let named = || parts.iter().zip(&keys);
-        let besides = named().filter(|(part, _)| !matches!(part, Part::Column(_)));
-        let columns = named().filter(|(part, _)| matches!(part, Part::Column(_)));
-        let kept = Kept { chapters: program.chapters(), grants: Vec::new() };
+        let non_columns = named().filter(|(part, _)| !matches!(part, ShardPart::Column(_)));
+        let columns = named().filter(|(part, _)| matches!(part, ShardPart::Column(_)));
+        let cached = CachedBroadcasts { variables: program.new_broadcast_variables(), grants: Vec::new() };
         Ok(Self {
-            frame: besides.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
+            non_column_parts: non_columns.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
             columns: columns.map(|(_, key)| Arc::clone(key)).collect(),
-            in_use: bench.cache.in_use(&keys),
-            boundaries: dataset.outline().boundaries(),
+            in_use: resources.cache.mark_in_use(&keys),
+            boundaries: dataset.without_paged_files().boundaries(),
             dataset,
             view,
             parts,
             keys,
             program,
-            chapters: Arc::new(RwLock::new(kept)),
-            locals: ShardStates::default(),
+            broadcasts: Arc::new(RwLock::new(cached)),
+            shard_states: ShardStates::default(),
             owner_caches: OwnerCaches::default(),
             encoders: Mutex::default(),
         })
     }
 
     /// Returns the encoder for the parts at the positions `missing`, compiling it on first use.
-    pub(crate) async fn encoder(&self, lacking: &[usize], bench: &Bench) -> Result<Arc<OnceCell<Encoder>>, Fault> {
+    pub(crate) async fn encoder(
+        &self,
+        missing: &[usize],
+        resources: &WorkerResources,
+    ) -> Result<Arc<OnceCell<PartEncoder>>, ExecutionError> {
         let cell = {
             let mut encoders = self.encoders.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(encoders.entry(lacking.to_vec()).or_default())
+            Arc::clone(encoders.entry(missing.to_vec()).or_default())
         };
         let compile = || async {
-            let parts: Vec<Part> = lacking.iter().map(|at| self.parts[*at]).collect();
-            let view = self.view.only(&parts);
-            let reader = Reader::open_view(self.dataset.clone(), bench.stores.clone(), &view).await?;
-            let session = create_session(&bench.stores, self.dataset.outline().now_ns.unwrap_or_default());
+            let parts: Vec<ShardPart> = missing.iter().map(|at| self.parts[*at]).collect();
+            let view = self.view.select_parts(&parts);
+            let reader = ShardReader::open_view(self.dataset.clone(), resources.stores.clone(), &view).await?;
+            let session = create_session(&resources.stores, self.dataset.without_paged_files().now_ns.unwrap_or_default());
             let view = view.compile(reader.schema(), &session)?;
-            Ok::<_, Fault>(Encoder { reader, view, parts, keys: lacking.iter().map(|at| Arc::clone(&self.keys[*at])).collect() })
+            Ok::<_, ExecutionError>(PartEncoder {
+                reader,
+                view,
+                parts,
+                keys: missing.iter().map(|at| Arc::clone(&self.keys[*at])).collect(),
+            })
         };
         cell.get_or_try_init(compile).await?;
         Ok(cell)
     }
 
     /// Drops the per-shard state and the caches of owned partitions.
-    pub(crate) fn forget(&self) {
-        self.locals.clear();
+    pub(crate) fn clear_state(&self) {
+        self.shard_states.clear();
         self.owner_caches.clear();
     }
 
-    pub(crate) fn program(&self) -> &dyn Program {
+    pub(crate) fn program(&self) -> &dyn DistributedProgram {
         self.program.as_ref()
     }
 
     pub(crate) fn count_shards(&self) -> u32 {
-        self.dataset.outline().shards()
+        self.dataset.without_paged_files().shards()
     }
 
     /// Returns a read lock on the broadcast variables.
-    pub(crate) async fn lock_chapters(&self) -> Reading {
-        Reading(Arc::clone(&self.chapters).read_owned().await)
+    pub(crate) async fn lock_broadcasts(&self) -> BroadcastReadGuard {
+        BroadcastReadGuard(Arc::clone(&self.broadcasts).read_owned().await)
     }
 
     /// Returns the number of cached broadcast variables.
-    pub(crate) async fn known(&self) -> u32 {
-        self.chapters.read().await.chapters.len() as u32
+    pub(crate) async fn count_broadcasts(&self) -> u32 {
+        self.broadcasts.read().await.variables.len() as u32
     }
 
     /// Decodes and appends the newly fetched broadcast variables, and returns a read lock on all of them.
-    pub(crate) async fn read_chapters(&self, told: &mut Told, cache: &ShardCache) -> Result<Reading, Fault> {
-        let fetched = std::mem::take(&mut told.fetched);
+    pub(crate) async fn update_broadcasts(
+        &self,
+        input: &mut FetchedStepInput,
+        cache: &ShardCache,
+    ) -> Result<BroadcastReadGuard, ExecutionError> {
+        let fetched = std::mem::take(&mut input.fetched);
         if !fetched.is_empty() {
-            let mut kept = self.chapters.write().await;
-            for (number, chapter) in (told.first as usize..).zip(fetched) {
+            let mut cached = self.broadcasts.write().await;
+            for (number, encoded) in (input.first as usize..).zip(fetched) {
                 // Another command may have appended this variable in the meantime.
-                if number == kept.chapters.len() {
-                    self.program.append(&mut kept.chapters, &chapter)?;
-                    kept.grants.extend(cache.make_room(chapter.len() as u64));
+                if number == cached.variables.len() {
+                    self.program.append_broadcast_variable(&mut cached.variables, &encoded)?;
+                    cached.grants.extend(cache.reserve_with_eviction(encoded.len() as u64));
                 }
             }
         }
-        Ok(self.lock_chapters().await)
+        Ok(self.lock_broadcasts().await)
     }
 
     /// Returns the shards that take part in a step; `None` means all of them.
-    pub(crate) fn active_shards(&self, told: &Told) -> Result<Option<Vec<u32>>, Fault> {
-        Ok(self.program.active_shards(&told.message)?)
+    pub(crate) fn active_shards(&self, input: &FetchedStepInput) -> Result<Option<Vec<u32>>, ExecutionError> {
+        Ok(self.program.active_shards(&input.message)?)
     }
 
     /// Pins shards in the cache for the duration of a step.
-    pub(crate) fn needs(&self, ranges: &[Range<u32>]) -> Needed {
-        self.in_use.needs(ranges)
+    pub(crate) fn pin_shards(&self, ranges: &[Range<u32>]) -> PinnedShards {
+        self.in_use.pin_shards(ranges)
     }
 
     /// Assembles a shard from the cache, with its feature columns only if `columns` is true. The returned reservation
     /// covers the parts that were read from disk.
-    fn shard(&self, cache: &ShardCache, index: u32, columns: bool) -> Result<(EncodedShard, Option<Grant>), Fault> {
-        let (parts, keys) = if columns { (&self.parts, &self.keys) } else { (&self.frame.0, &self.frame.1) };
-        let found = cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
-        Ok((put_together(index, parts.iter().copied().zip(found.values), self.view.held_out)?, found.grant))
+    fn shard(
+        &self,
+        cache: &ShardCache,
+        index: u32,
+        columns: bool,
+    ) -> Result<(EncodedShard, Option<MemoryGrant>), ExecutionError> {
+        let (parts, keys) =
+            if columns { (&self.parts, &self.keys) } else { (&self.non_column_parts.0, &self.non_column_parts.1) };
+        let found =
+            cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
+        Ok((assemble_shard(index, parts.iter().copied().zip(found.values), self.view.held_out)?, found.grant))
     }
 
     /// Computes and encodes the partials of the pinned shards for one step.
-    pub(crate) fn blocks(
+    pub(crate) fn compute_partials(
         &self,
-        bench: &Bench,
-        leaves: u32,
-        needed: Needed,
-        told: &Told,
-        reading: &Reading,
-    ) -> Result<Computed, ShardFault> {
-        let ranges = needed.ranges();
+        resources: &WorkerResources,
+        shard_count: u32,
+        pinned: PinnedShards,
+        input: &FetchedStepInput,
+        broadcasts: &BroadcastReadGuard,
+    ) -> Result<ComputedStep, ShardFault> {
+        let ranges = pinned.ranges();
         let first = ranges.first().map_or(0, |r| r.start);
-        let at = |fault: Fault| ShardFault { shard: first, fault };
+        let at = |fault: ExecutionError| ShardFault { shard: first, fault };
         let began = Instant::now();
-        let step = self.program.open(&reading.0.chapters, told.chapters as usize, &told.message).map_err(|e| at(e.into()))?;
-        let round = Round { steps: self, bench, step: step.as_ref() };
-        let (blocks, rows, merge_ns) = match self.program.exchange() {
-            Exchange::Tree => {
-                let active = self.active_shards(told).map_err(at)?;
-                let merged = round.merged(ranges, active.as_deref(), leaves)?;
-                (merged.blocks.into_iter().map(|(block, sum)| (block.range(leaves), sum)).collect(), merged.rows, merged.merge_ns)
+        let step = self
+            .program
+            .open_step(&broadcasts.0.variables, input.broadcast_count as usize, &input.message)
+            .map_err(|e| at(e.into()))?;
+        let execution = StepExecution { steps: self, resources, step: step.as_ref() };
+        let (blocks, rows, merge_ns) = match self.program.merge_strategy() {
+            MergeStrategy::Tree => {
+                let active = self.active_shards(input).map_err(at)?;
+                let merged = execution.merge_along_tree(ranges, active.as_deref(), shard_count)?;
+                (
+                    merged.blocks.into_iter().map(|(block, sum)| (block.range(shard_count), sum)).collect(),
+                    merged.rows,
+                    merged.merge_ns,
+                )
             }
-            Exchange::Sum => {
-                let (blocks, rows) = round.sums(ranges)?;
+            MergeStrategy::Sum => {
+                let (blocks, rows) = execution.sum_ranges(ranges)?;
                 (blocks, rows, 0)
             }
         };
-        let (compute_ns, began) = (nanos(began).saturating_sub(merge_ns), Instant::now());
-        let (blocks, split) = match &told.routing {
+        let (compute_ns, began) = (elapsed_nanos(began).saturating_sub(merge_ns), Instant::now());
+        let (blocks, split) = match &input.routing {
             None => {
                 (blocks.into_par_iter().map(|(range, sum)| (range, sum.map(|sum| sum.value.into_bytes()))).collect(), Vec::new())
             }
@@ -248,17 +280,20 @@ impl Steps {
                 (split.par_iter().map(digest).collect(), split)
             }
         };
-        drop(needed);
-        if bench.paranoid {
-            self.forget_some(&told.message);
+        drop(pinned);
+        if resources.paranoid {
+            self.evict_random_shards(&input.message);
         }
-        Ok(Computed { blocks, split, rows, compute_ns, merge_ns: merge_ns + nanos(began) })
+        Ok(ComputedStep { blocks, split, rows, compute_ns, merge_ns: merge_ns + elapsed_nanos(began) })
     }
 
     /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
-    fn split_partials(&self, partials: Sums, routing: &[u8]) -> Result<Vec<SplitPartial>, Fault> {
-        let exchanger = self.program.exchanger().ok_or_else(|| Fault::internal("the algorithm does not support reduce-scatter"))?;
-        let split = |(shards, sum): (Range<u32>, Option<Summed<Partial>>)| {
+    fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
+        let exchanger = self
+            .program
+            .as_reduce_scatter()
+            .ok_or_else(|| ExecutionError::internal("the algorithm does not support reduce-scatter"))?;
+        let split = |(shards, sum): (Range<u32>, Option<ReservedPartial<ErasedPartial>>)| {
             let pieces = sum.map(|sum| exchanger.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
             let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
             Ok(SplitPartial { shards, pieces })
@@ -269,55 +304,70 @@ impl Steps {
     /// Drops the state and cached parts of about a third of the shards, chosen by a hash of the step input. Paranoid
     /// mode uses this to check that recomputing them gives identical results. Shards that another step has pinned stay
     /// cached.
-    fn forget_some(&self, message: &[u8]) {
+    fn evict_random_shards(&self, message: &[u8]) {
         let salt = canonical::hash_bytes(message);
         let chosen = |shard: u32| canonical::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
-        for shard in self.locals.shards().into_iter().filter(|s| chosen(*s)) {
-            self.locals.remove(shard);
-            self.in_use.forget(shard);
+        for shard in self.shard_states.shards().into_iter().filter(|s| chosen(*s)) {
+            self.shard_states.remove(shard);
+            self.in_use.evict_shard(shard);
         }
     }
 }
 
 /// The execution of one step over some shards.
-struct Round<'a> {
-    steps: &'a Steps,
-    bench: &'a Bench,
-    step: &'a dyn Step,
+struct StepExecution<'a> {
+    steps: &'a IterativeStage,
+    resources: &'a WorkerResources,
+    step: &'a dyn ProgramStep,
 }
 
-impl Round<'_> {
+impl StepExecution<'_> {
     /// Computes the partials of the ranges and merges them along the reduction tree.
-    fn merged(&self, ranges: &[Range<u32>], active: Option<&[u32]>, leaves: u32) -> Result<Merged<Partial>, ShardFault> {
-        let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
-        let leaf = |shard: u32| self.with(shard, |encoded, local| self.partial(encoded, local));
-        merged(ranges, active, leaves, &room, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
+    fn merge_along_tree(
+        &self,
+        ranges: &[Range<u32>],
+        active: Option<&[u32]>,
+        shard_count: u32,
+    ) -> Result<MergedPartials<ErasedPartial>, ShardFault> {
+        let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
+        let leaf = |shard: u32| self.with_shard(shard, |encoded, local| self.partial(encoded, local));
+        compute_and_merge(ranges, active, shard_count, &memory, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
     /// Returns the sum of the partials of each range, and the total number of rows.
-    fn sums(&self, ranges: &[Range<u32>]) -> Result<(Sums, u64), ShardFault> {
-        let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
-        let add = |shard: u32, sum: &mut Option<Partial>| Ok(self.with(shard, |encoded, local| self.add(encoded, local, sum))?.1);
-        sums(ranges, &room, add, |a, b| Ok(self.steps.program.merge(a, b)?))
+    fn sum_ranges(&self, ranges: &[Range<u32>]) -> Result<(RangePartials, u64), ShardFault> {
+        let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
+        let add = |shard: u32, sum: &mut Option<ErasedPartial>| {
+            Ok(self.with_shard(shard, |encoded, local| self.add(encoded, local, sum))?.1)
+        };
+        accumulate_ranges(ranges, &memory, add, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
     /// Computes a shard's partial. Paranoid mode checks that empty per-shard state gives the same result.
-    fn partial(&self, encoded: &EncodedShard, local: &mut Local) -> Result<Option<Partial>, Fault> {
+    fn partial(&self, encoded: &EncodedShard, local: &mut ErasedShardState) -> Result<Option<ErasedPartial>, ExecutionError> {
         let partial = self.step.partial(encoded, local);
-        if self.bench.paranoid && self.step.partial(encoded, &mut self.steps.program.local()) != partial {
-            return Err(Fault::internal(format!("two partials of shard {} differ", encoded.index)));
+        if self.resources.paranoid && self.step.partial(encoded, &mut self.steps.program.new_shard_state()) != partial {
+            return Err(ExecutionError::internal(format!("two partials of shard {} differ", encoded.index)));
         }
         Ok(partial)
     }
 
     /// Adds a shard to an accumulator. Paranoid mode also checks that accumulating the shard alone equals its partial.
-    fn add(&self, encoded: &EncodedShard, local: &mut Local, sum: &mut Option<Partial>) -> Result<(), Fault> {
-        if self.bench.paranoid {
+    fn add(
+        &self,
+        encoded: &EncodedShard,
+        local: &mut ErasedShardState,
+        sum: &mut Option<ErasedPartial>,
+    ) -> Result<(), ExecutionError> {
+        if self.resources.paranoid {
             let partial = self.partial(encoded, local)?;
             let mut alone = None;
-            self.step.accumulate(encoded, &mut self.steps.program.local(), &mut alone)?;
+            self.step.accumulate(encoded, &mut self.steps.program.new_shard_state(), &mut alone)?;
             if alone != partial {
-                return Err(Fault::internal(format!("accumulating shard {} gives a different result than computing its partial", encoded.index)));
+                return Err(ExecutionError::internal(format!(
+                    "accumulating shard {} gives a different result than computing its partial",
+                    encoded.index
+                )));
             }
         }
         Ok(self.step.accumulate(encoded, local, sum)?)
@@ -325,17 +375,17 @@ impl Round<'_> {
 
     /// Calls `compute` with a shard and its per-shard state, and also returns the shard's row count. The feature
     /// columns are only loaded if the step reads them.
-    fn with<T>(
+    fn with_shard<T>(
         &self,
         shard: u32,
-        with: impl FnOnce(&EncodedShard, &mut Local) -> Result<T, Fault>,
+        compute: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> Result<T, ExecutionError>,
     ) -> Result<(T, u64), ShardFault> {
-        let Self { steps, bench, step } = *self;
+        let Self { steps, resources: bench, step } = *self;
         let (program, columns) = (steps.program.as_ref(), steps.columns.as_slice());
         let context = StateContext { program, step, columns, cache: &bench.cache, metrics: &bench.metrics };
-        let result = steps.locals.update(&context, shard, |local| {
+        let result = steps.shard_states.update(&context, shard, |local| {
             let (encoded, _reading) = steps.shard(&bench.cache, shard, bench.paranoid || step.reads_columns(local))?;
-            Ok((with(&encoded, local)?, encoded.rows as u64))
+            Ok((compute(&encoded, local)?, encoded.rows as u64))
         });
         result.map_err(|fault| ShardFault { shard, fault })
     }

@@ -2,6 +2,6 @@
 
 use std::time::Instant;
 
-pub(crate) fn nanos(began: Instant) -> u64 {
+pub(crate) fn elapsed_nanos(began: Instant) -> u64 {
     began.elapsed().as_nanos() as u64
 }

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use sheaf_coordinator::ReduceScatterMode;
 use sheaf_runtime::memory::parse_size;
 
-use super::{ClusterArgs, Format, StoreArgs, Switch, duration, pair};
+use super::{ClusterArgs, OnOff, OutputFormat, StoreArgs, duration, pair};
 
 /// The values of `--reduce-scatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,15 +44,15 @@ pub struct ConnectArgs {
     pub context: Option<String>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: ProofArgs,
+    pub proof: CredentialArgs,
 }
 
 /// Flags shared by commands that send a request to a cluster: the output format and the connection.
 #[derive(Debug, Args)]
-pub struct AskArgs {
+pub struct ClusterRequestArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Cluster connection.
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -60,7 +60,7 @@ pub struct AskArgs {
 
 /// Credentials for a cluster: a shared secret or TLS certificates.
 #[derive(Debug, Clone, Default, Args)]
-pub struct ProofArgs {
+pub struct CredentialArgs {
     /// File with the shared secret of a loopback cluster [env: SHEAF_SECRET_FILE, or the secret itself in SHEAF_SECRET]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tls_ca", "tls_cert", "tls_key"])]
     pub secret_file: Option<PathBuf>,
@@ -106,8 +106,8 @@ pub struct CoordinatorArgs {
     pub worker_timeout: Duration,
     /// Speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards in later steps.
     /// When off, each step waits for the slowest worker
-    #[arg(long, value_enum, default_value_t = Switch::On, hide_possible_values = true, value_name = "on|off")]
-    pub speculation: Switch,
+    #[arg(long, value_enum, default_value_t = OnOff::On, hide_possible_values = true, value_name = "on|off")]
+    pub speculation: OnOff,
     /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers,
     /// and on any number for exact ranks and `unique` checks of many rows; never: for workers that cannot reach each other.
     /// The model is the same in every mode
@@ -117,10 +117,10 @@ pub struct CoordinatorArgs {
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub checkpoint_every: Duration,
     /// Fair-share scheduling weight of a namespace, relative to others (1 if not set); can be repeated
-    #[arg(long, value_name = "NAMESPACE=WEIGHT", value_parser = weight)]
+    #[arg(long, value_name = "NAMESPACE=WEIGHT", value_parser = parse_namespace_weight)]
     pub namespace_weight: Vec<(String, u32)>,
     /// Maximum number of concurrently running jobs in a namespace; can be repeated
-    #[arg(long, value_name = "NAMESPACE=N", value_parser = limit)]
+    #[arg(long, value_name = "NAMESPACE=N", value_parser = parse_namespace_limit)]
     pub namespace_limit: Vec<(String, usize)>,
     /// Writes HOST:PORT to this file once the coordinator is listening
     #[arg(long, value_name = "FILE")]
@@ -146,7 +146,7 @@ pub struct CoordinatorArgs {
     pub alerts: super::AlertArgs,
     /// Retention policy.
     #[command(flatten, next_help_heading = "Retention (any of these enables hourly cleanup of the store)")]
-    pub keep: super::KeepArgs,
+    pub keep: super::RetentionArgs,
 }
 
 /// Arguments of `sheaf worker`.
@@ -198,7 +198,7 @@ pub struct WorkerArgs {
     pub state: Option<PathBuf>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: ProofArgs,
+    pub proof: CredentialArgs,
     /// Exits when this process exits; it must be the worker's parent
     #[arg(long, hide = true, value_name = "PID")]
     pub parent: Option<u32>,
@@ -215,7 +215,10 @@ pub struct WorkerArgs {
 pub enum ClusterCommand {
     /// Runs a local cluster (a coordinator and worker processes) until it is interrupted
     #[command(
-        after_help = "Examples:\n  sheaf cluster start --workers 4 --allow data/\n  sheaf submit job.yaml --watch          in another terminal\n\nThe cluster is saved as the context `local`, so that the same user's commands find it. Its job list is lost when it\nstops; models and job outputs remain. For a persistent cluster, use `sheaf coordinator` and `sheaf worker`."
+        after_help = "Examples:\n  sheaf cluster start --workers 4 --allow data/\n  sheaf submit job.yaml --watch          in \
+             another terminal\n\nThe cluster is saved as the context `local`, so that the same user's commands find it. \
+             Its job list is lost when it\nstops; models and job outputs remain. For a persistent cluster, use `sheaf \
+             coordinator` and `sheaf worker`."
     )]
     Start(StartArgs),
     /// Shows the status of the coordinator and its workers
@@ -249,7 +252,7 @@ pub struct StartArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf cluster status`.
@@ -257,7 +260,7 @@ pub struct StartArgs {
 pub struct StatusArgs {
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf cluster drain`.
@@ -273,7 +276,7 @@ pub struct DrainArgs {
     pub timeout: Option<Duration>,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Subcommands of `sheaf context`.
@@ -284,7 +287,7 @@ pub enum ContextCommand {
     List {
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
-        output: Format,
+        output: OutputFormat,
     },
     /// Sets the current context
     #[command(after_help = "Example:\n  sheaf context use prod")]
@@ -294,7 +297,8 @@ pub enum ContextCommand {
     },
     /// Adds a context, or replaces the one with the same name
     #[command(
-        after_help = "Examples:\n  sheaf context add prod --addr 10.0.0.5:7433 --tls-ca ca.pem --tls-cert me.pem --tls-key me.key --namespace team-a\n  sheaf context add box --addr 127.0.0.1:7433 --secret-file secret.txt"
+        after_help = "Examples:\n  sheaf context add prod --addr 10.0.0.5:7433 --tls-ca ca.pem --tls-cert me.pem --tls-key me.key \
+             --namespace team-a\n  sheaf context add box --addr 127.0.0.1:7433 --secret-file secret.txt"
     )]
     Add(ContextAddArgs),
     /// Removes a context
@@ -318,10 +322,10 @@ pub struct ContextAddArgs {
     pub namespace: Option<String>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: ProofArgs,
+    pub proof: CredentialArgs,
 }
 
-fn limit(text: &str) -> Result<(String, usize), String> {
+fn parse_namespace_limit(text: &str) -> Result<(String, usize), String> {
     let (namespace, jobs) = pair(text)?;
     match jobs.parse() {
         Ok(jobs @ 1..=1000) => Ok((namespace, jobs)),
@@ -329,7 +333,7 @@ fn limit(text: &str) -> Result<(String, usize), String> {
     }
 }
 
-fn weight(text: &str) -> Result<(String, u32), String> {
+fn parse_namespace_weight(text: &str) -> Result<(String, u32), String> {
     let (namespace, weight) = pair(text)?;
     match weight.parse() {
         Ok(weight @ 1..=1_000_000) => Ok((namespace, weight)),

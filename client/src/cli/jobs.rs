@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{AskArgs, ConnectArgs, FileArgs, Format, duration};
+use super::{ClusterRequestArgs, ConnectArgs, JobFileArgs, OutputFormat, duration};
 
 /// Timeout of commands that wait for a job.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -20,7 +20,7 @@ pub struct WaitArgs {
 pub struct SubmitArgs {
     /// Job file and overrides.
     #[command(flatten)]
-    pub file: FileArgs,
+    pub file: JobFileArgs,
     /// Overrides the job's name
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
@@ -51,7 +51,7 @@ pub struct SubmitArgs {
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Subcommands of `sheaf jobs`.
@@ -71,7 +71,8 @@ pub enum JobsCommand {
     Report(ReportArgs),
     /// Prints a job's log: workers lost and added, retries, training steps and warnings
     #[command(
-        after_help = "Examples:\n  sheaf jobs logs 01KM3F\n  sheaf jobs logs 01KM3F -f --level warn\n  sheaf jobs logs 01KM3F -o json    one JSON object per line"
+        after_help = "Examples:\n  sheaf jobs logs 01KM3F\n  sheaf jobs logs 01KM3F -f --level warn\n  sheaf jobs logs 01KM3F -o \
+             json    one JSON object per line"
     )]
     Logs(LogsArgs),
     /// Cancels a job or an ad-hoc SQL query
@@ -99,7 +100,7 @@ pub struct JobsListArgs {
     pub limit: u32,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs show`.
@@ -109,7 +110,7 @@ pub struct ShowJobArgs {
     pub job: String,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs report`.
@@ -138,7 +139,7 @@ pub struct WatchArgs {
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs logs`.
@@ -157,7 +158,7 @@ pub struct LogsArgs {
     pub tail: u32,
     /// Output format; `json` prints one object per line
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
     /// Cluster connection.
     #[command(flatten)]
     pub connect: ConnectArgs,
@@ -176,7 +177,7 @@ pub struct CancelArgs {
     pub patience: WaitArgs,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs retry`.
@@ -195,5 +196,5 @@ pub struct RetryArgs {
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{EmbeddedArgs, Format, RootArgs, StoreArgs, pair};
+use super::{AllowRootArgs, EmbeddedArgs, OutputFormat, StoreArgs, pair};
 
 /// Subcommands of `sheaf models`.
 #[derive(Debug, Subcommand)]
@@ -17,27 +17,37 @@ pub enum ModelsCommand {
     Show(ShowArgs),
     /// Exports a model as ONNX, or as a file for another Sheaf registry
     #[command(
-        after_help = "An ONNX model takes one feature matrix as input. `sheaf.features` in its metadata lists the columns and category codes.\n\nExample:\n  sheaf models export card-fraud@latest --format onnx --out model.onnx"
+        after_help = "An ONNX model takes one feature matrix as input. `sheaf.features` in its metadata lists the columns and \
+             category codes.\n\nExample:\n  sheaf models export card-fraud@latest --format onnx --out model.onnx"
     )]
     Export(ExportArgs),
     /// Imports a model from XGBoost, LightGBM, scikit-learn (as ONNX) or another Sheaf registry
     #[command(
-        after_help = "XGBoost: save_model(\"churn.json\"). LightGBM: save_model(\"churn.txt\"), or booster_.save_model for an estimator. scikit-learn: skl2onnx.\n\nExamples:\n  sheaf models import churn.json --target churned --classes no,yes\n  sheaf models import old.onnx --name churn --columns age,income,visits\n  sheaf predict churn@latest --input customers.parquet --to scores"
+        after_help = "XGBoost: save_model(\"churn.json\"). LightGBM: save_model(\"churn.txt\"), or booster_.save_model for an \
+             estimator. scikit-learn: skl2onnx.\n\nExamples:\n  sheaf models import churn.json --target churned --classes \
+             no,yes\n  sheaf models import old.onnx --name churn --columns age,income,visits\n  sheaf predict churn@latest \
+             --input customers.parquet --to scores"
     )]
     Import(ImportArgs),
     /// Evaluates models on the same data, tests whether one is better, and shows the rows where they differ most
     #[command(
-        after_help = "Each model applies its own `prepare` SQL. An imported model uses the prepared rows of the first model that Sheaf\ntrained. If the SQL differs between models, rows are matched by key.\n\nExamples:\n  sheaf models compare churn@production churn@latest --table customers=june.parquet\n  sheaf models compare old new --input rows.parquet --target churned"
+        after_help = "Each model applies its own `prepare` SQL. An imported model uses the prepared rows of the first model that \
+             Sheaf\ntrained. If the SQL differs between models, rows are matched by key.\n\nExamples:\n  sheaf models \
+             compare churn@production churn@latest --table customers=june.parquet\n  sheaf models compare old new --input \
+             rows.parquet --target churned"
     )]
     Compare(CompareArgs),
     /// Retrains a model from its recorded job and checks that the result is bit-for-bit identical
     #[command(
-        after_help = "Nothing is published, written or scored. The exit code is 8 if the retrained model differs.\n\nExamples:\n  sheaf models reproduce card-fraud@3 --workers 5\n  sheaf models reproduce card-fraud@3 --table transactions=archive/2026-10/"
+        after_help = "Nothing is published, written or scored. The exit code is 8 if the retrained model differs.\n\nExamples:\n  \
+             sheaf models reproduce card-fraud@3 --workers 5\n  sheaf models reproduce card-fraud@3 --table \
+             transactions=archive/2026-10/"
     )]
     Reproduce(ReproduceArgs),
     /// Retrains any trial of a hyperparameter search in the same way as the best trial, and publishes it
     #[command(
-        after_help = "The job's metric thresholds also apply to this trial. `sheaf models show` lists the trials.\n\nExample:\n  sheaf models publish card-fraud@3 --trial 7 --alias small"
+        after_help = "The job's metric thresholds also apply to this trial. `sheaf models show` lists the trials.\n\nExample:\n  \
+             sheaf models publish card-fraud@3 --trial 7 --alias small"
     )]
     Publish(PublishArgs),
     /// Points an alias at a model version; running servers pick up the change automatically
@@ -45,7 +55,8 @@ pub enum ModelsCommand {
     Promote(AliasArgs),
     /// Moves an alias back to a version that had it earlier; with a bare model name, to the previous version
     #[command(
-        after_help = "Examples:\n  sheaf models rollback card-fraud --reason \"too many blocked cards\"\n  sheaf models rollback card-fraud@3 production"
+        after_help = "Examples:\n  sheaf models rollback card-fraud --reason \"too many blocked cards\"\n  sheaf models rollback \
+             card-fraud@3 production"
     )]
     Rollback(AliasArgs),
     /// Shows the history of alias changes: version, time, user and reason
@@ -93,7 +104,7 @@ pub struct ReproduceArgs {
     pub table: Vec<(String, String)>,
     /// Additional allowed locations.
     #[command(flatten)]
-    pub roots: RootArgs,
+    pub roots: AllowRootArgs,
     /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
@@ -150,7 +161,7 @@ pub struct ImportArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf models compare`.
@@ -185,7 +196,7 @@ pub struct CompareArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf models export`.
@@ -204,7 +215,7 @@ pub struct ExportArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf models list`.
@@ -215,7 +226,7 @@ pub struct ListArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Arguments of `sheaf models show` and `sheaf models history`.
@@ -228,5 +239,5 @@ pub struct ShowArgs {
     pub store: StoreArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use sheaf_runtime::auth::Role;
+use sheaf_runtime::auth::PeerRole;
 
-use super::Format;
+use super::OutputFormat;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -24,20 +24,23 @@ Examples:
 pub enum PkiCommand {
     /// Creates a certificate authority (CA): a key and a certificate in a directory. Never overwrites an existing one
     #[command(after_help = "Example:\n  sheaf pki init --pki /etc/sheaf/pki")]
-    Init(InitArgs),
+    Init(PkiInitArgs),
     /// Issues a certificate: writes NAME.pem, NAME.key and a copy of the CA's ca.pem
     #[command(
-        after_help = "Examples:\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --host 10.0.0.5\n  sheaf pki issue --role client --name ada --days 30 --out ~/.sheaf\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --replace    (a running coordinator reloads it)"
+        after_help = "Examples:\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --host 10.0.0.5\n  sheaf pki \
+             issue --role client --name ada --days 30 --out ~/.sheaf\n  sheaf pki issue --role coordinator --name c1 \
+             --host c1.example.net --replace    (a running coordinator reloads it)"
     )]
     Issue(IssueArgs),
     /// Prints a single-use join token, which a worker exchanges for a certificate
     #[command(
-        after_help = "Example:\n  sheaf pki token --ttl 30m > join.token\n  sheaf worker --join c1.example.net:7433 --token-file join.token --state /var/lib/sheaf"
+        after_help = "Example:\n  sheaf pki token --ttl 30m > join.token\n  sheaf worker --join c1.example.net:7433 --token-file \
+             join.token --state /var/lib/sheaf"
     )]
     Token(TokenArgs),
     /// Shows the name, role, hosts, validity period and fingerprint of certificates
     #[command(after_help = "Examples:\n  sheaf pki show c1.pem\n  sheaf pki show pki/ca.pem c1.pem -o json")]
-    Show(ShowArgs),
+    Show(PkiShowArgs),
 }
 
 /// Location of the certificate authority.
@@ -50,7 +53,7 @@ pub struct AuthorityArgs {
 
 /// Arguments of `sheaf pki init`.
 #[derive(Debug, Args)]
-pub struct InitArgs {
+pub struct PkiInitArgs {
     /// Location of the certificate authority.
     #[command(flatten)]
     pub authority: AuthorityArgs,
@@ -70,7 +73,7 @@ pub struct IssueArgs {
     pub authority: AuthorityArgs,
     /// Role of the certificate holder: coordinator, worker or client
     #[arg(long)]
-    pub role: Role,
+    pub role: PeerRole,
     /// Name of the certificate holder; also used for the file names
     #[arg(long)]
     pub name: String,
@@ -99,16 +102,16 @@ pub struct TokenArgs {
     pub ttl: Duration,
     /// Role of the certificate that the token grants
     #[arg(long, default_value = "worker")]
-    pub role: Role,
+    pub role: PeerRole,
 }
 
 /// Arguments of `sheaf pki show`.
 #[derive(Debug, Args)]
-pub struct ShowArgs {
+pub struct PkiShowArgs {
     /// Certificate files (PEM)
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use sheaf_job::{Details, Explain, Format, MOST_CONTRIBUTIONS, Mode};
+use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, TableFormat, WriteMode};
 
-use super::{LocalArgs, Switch, pair};
+use super::{LocalArgs, OnOff, pair};
 
 /// Arguments of `sheaf predict`.
 #[derive(Debug, Args)]
@@ -27,8 +27,8 @@ pub struct PredictArgs {
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub keep: Vec<String>,
     /// Also writes feature contributions (SHAP values), one column per feature; with N, only the N largest, as a list
-    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "all", value_parser = explain)]
-    pub explain: Option<Explain>,
+    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "all", value_parser = parse_explain)]
+    pub explain: Option<ContributionOutput>,
     /// Also writes the leaf index in each tree, as a list
     #[arg(long)]
     pub leaves: bool,
@@ -45,15 +45,15 @@ pub struct PredictArgs {
     pub to: String,
     /// Write mode: `append` keeps existing rows; `overwrite` also replaces rows that other writers added to a Delta
     /// table [default: replace predictions of the same model, and fail if there are other rows]
-    #[arg(long, value_parser = mode, hide_possible_values = true)]
-    pub mode: Option<Mode>,
+    #[arg(long, value_parser = parse_write_mode, hide_possible_values = true)]
+    pub mode: Option<WriteMode>,
     /// Output file format, `parquet` or `delta`; `delta` creates a Delta table if none exists
-    #[arg(long, value_parser = format, value_name = "FORMAT")]
-    pub format: Option<Format>,
+    #[arg(long, value_parser = parse_table_format, value_name = "FORMAT")]
+    pub format: Option<TableFormat>,
     /// Checks the input for drift from the training data. A violated threshold gives exit code 8, but predictions are
     /// still written [default: on if the model's job has a `monitor` section, except when streaming through a pipe]
     #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
-    pub monitor: Option<Switch>,
+    pub monitor: Option<OnOff>,
     /// Number of worker processes; if omitted, scoring runs in this process
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: Option<u32>,
@@ -68,28 +68,28 @@ pub struct PredictArgs {
 
 impl PredictArgs {
     /// Returns the extra outputs to write along with the predictions.
-    pub fn details(&self) -> Details {
-        Details { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
+    pub fn details(&self) -> PredictionDetails {
+        PredictionDetails { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
     }
 }
 
 /// Parses the value of `--explain`: `all`, or a number of contributions.
-fn explain(text: &str) -> Result<Explain, String> {
-    let count = text.parse().ok().filter(|count| (1..=MOST_CONTRIBUTIONS as u32).contains(count));
+fn parse_explain(text: &str) -> Result<ContributionOutput, String> {
+    let count = text.parse().ok().filter(|count| (1..=MAX_CONTRIBUTIONS as u32).contains(count));
     match (text, count) {
-        ("all", _) => Ok(Explain::All),
-        (_, Some(count)) => Ok(Explain::Largest(count)),
-        _ => Err(format!("expected an integer from 1 to {MOST_CONTRIBUTIONS}, got `{text}`")),
+        ("all", _) => Ok(ContributionOutput::All),
+        (_, Some(count)) => Ok(ContributionOutput::Largest(count)),
+        _ => Err(format!("expected an integer from 1 to {MAX_CONTRIBUTIONS}, got `{text}`")),
     }
 }
 
-fn format(text: &str) -> Result<Format, String> {
-    let written = Format::named(text).filter(|format| matches!(format, Format::Parquet | Format::Delta));
+fn parse_table_format(text: &str) -> Result<TableFormat, String> {
+    let written = TableFormat::from_name(text).filter(|format| matches!(format, TableFormat::Parquet | TableFormat::Delta));
     written.ok_or_else(|| "expected `parquet` or `delta`".to_owned())
 }
 
-fn mode(text: &str) -> Result<Mode, String> {
-    let found = Mode::ALL.into_iter().find(|(name, _)| *name == text);
+fn parse_write_mode(text: &str) -> Result<WriteMode, String> {
+    let found = WriteMode::ALL.into_iter().find(|(name, _)| *name == text);
     found.map(|(_, mode)| mode).ok_or_else(|| "expected `overwrite` or `append`".to_owned())
 }
 
@@ -99,24 +99,30 @@ mod tests {
     use clap::{CommandFactory as _, FromArgMatches as _};
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::cli::{CliArgs, CliCommand};
 
-    fn details(more: &[&str]) -> Result<Details, String> {
+    fn details(more: &[&str]) -> Result<PredictionDetails, String> {
         let words = ["sheaf", "predict", "m@1", "--input", "x", "--to", "out"].iter().chain(more);
-        let matches = Cli::command().try_get_matches_from(words).map_err(|e| e.to_string())?;
-        match Cli::from_arg_matches(&matches).unwrap().command {
-            Command::Predict(args) => Ok(args.details()),
+        let matches = CliArgs::command().try_get_matches_from(words).map_err(|e| e.to_string())?;
+        match CliArgs::from_arg_matches(&matches).unwrap().command {
+            CliCommand::Predict(args) => Ok(args.details()),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn details_with_and_without_a_number() {
-        assert_eq!(details(&[]).unwrap(), Details::default());
+    fn explain_and_staged_take_an_optional_number() {
+        assert_eq!(details(&[]).unwrap(), PredictionDetails::default());
         let all = details(&["--explain", "--leaves", "--staged", "--margins"]).unwrap();
-        assert_eq!(all, Details { explain: Some(Explain::All), leaves: true, staged: Some(1), margins: true });
+        assert_eq!(
+            all,
+            PredictionDetails { explain: Some(ContributionOutput::All), leaves: true, staged: Some(1), margins: true }
+        );
         let some = details(&["--explain=5", "--staged=10"]).unwrap();
-        assert_eq!(some, Details { explain: Some(Explain::Largest(5)), leaves: false, staged: Some(10), margins: false });
+        assert_eq!(
+            some,
+            PredictionDetails { explain: Some(ContributionOutput::Largest(5)), leaves: false, staged: Some(10), margins: false }
+        );
         assert!(details(&["--explain=0"]).unwrap_err().contains("from 1 to 2000"));
         assert!(details(&["--staged=0"]).is_err());
     }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use sheaf_job::{CsvOptions, DateOrder};
 use sheaf_runtime::memory::parse_size;
 
-use super::{ClusterArgs, ConnectArgs, Format, GenerateArgs, RootArgs, StoreArgs, datasets, pair};
+use super::{AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OutputFormat, StoreArgs, help_with_dataset_sizes, pair};
 
 /// Output format for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -25,7 +25,7 @@ pub enum RowFormat {
 
 impl RowFormat {
     /// Returns the display name of a binary format, or `None` for a text format.
-    pub fn binary(self) -> Option<&'static str> {
+    pub fn binary_format_name(self) -> Option<&'static str> {
         match self {
             Self::Parquet => Some("Parquet"),
             Self::Arrow => Some("an Arrow stream"),
@@ -37,9 +37,9 @@ impl RowFormat {
 /// CSV options, applied to every delimited text table of the command.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "CSV options")]
-pub struct TextArgs {
+pub struct CsvArgs {
     /// Field delimiter: one ASCII character, or `\t` for a tab [default: detected]
-    #[arg(long, value_parser = delimiter, value_name = "CHAR")]
+    #[arg(long, value_parser = parse_delimiter, value_name = "CHAR")]
     pub delimiter: Option<char>,
     /// The file has no header row; columns are named column_1, column_2, ...
     #[arg(long)]
@@ -61,7 +61,7 @@ pub struct TextArgs {
     pub dates: Option<String>,
 }
 
-impl TextArgs {
+impl CsvArgs {
     /// Converts the flags to the CSV options of a job's table.
     pub fn options(&self) -> CsvOptions {
         CsvOptions {
@@ -90,7 +90,7 @@ pub struct SqlArgs {
     #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
     /// Value of `now()`, `$now` and similar, such as 2026-11-01T06:00:00Z [default: the current time]
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_timestamp_ns)]
     pub now: Option<i64>,
     /// Output format [default: from the extension of --to, else table]
     #[arg(short, long, value_enum, value_name = "FORMAT")]
@@ -121,7 +121,7 @@ pub struct SqlArgs {
     pub quiet: bool,
     /// CSV options.
     #[command(flatten)]
-    pub text: TextArgs,
+    pub text: CsvArgs,
     /// Starts an embedded cluster with this many worker processes; if omitted, the query is sent to a running cluster
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256), conflicts_with_all = ["addr", "context", "secret_file", "tls_ca"], help_heading = "Embedded cluster")]
     pub workers: Option<u32>,
@@ -145,24 +145,36 @@ pub struct SqlArgs {
 pub enum DataCommand {
     /// Generates a synthetic dataset as Parquet and CSV; a seed gives the same data for any number of threads and files
     #[command(
-        after_help = datasets("Examples:\n  sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions\n  sheaf data generate diabetes-risk --rows 50000 --out data")
+        after_help = help_with_dataset_sizes("Examples:\n  sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions\n  sheaf data \
+             generate diabetes-risk --rows 50000 --out data")
     )]
     Generate(GenerateArgs),
     /// Shows the first rows of a table, or of a job's prepared data or features; needs no cluster
     #[command(
-        after_help = "Examples:\n  sheaf data head data/transactions\n  sheaf data head 'logs/2026-*/*.csv' -n 3 --delimiter ';'\n  sheaf data head job.yaml --table customers\n  sheaf data head job.yaml --after prepare -o json\n  sheaf data head job.yaml --after features -n 20\n\n--after features shows the prepared rows as `write.features` would write them. A job fits its feature steps on all\ntraining rows. This preview fits them on the training rows among the first --fit-rows prepared rows, so the values\nmay differ slightly from the job's."
+        after_help = "Examples:\n  sheaf data head data/transactions\n  sheaf data head 'logs/2026-*/*.csv' -n 3 --delimiter \
+             ';'\n  sheaf data head job.yaml --table customers\n  sheaf data head job.yaml --after prepare -o json\n  \
+             sheaf data head job.yaml --after features -n 20\n\n--after features shows the prepared rows as \
+             `write.features` would write them. A job fits its feature steps on all\ntraining rows. This preview fits them \
+             on the training rows among the first --fit-rows prepared rows, so the values\nmay differ slightly from the \
+             job's."
     )]
     Head(HeadArgs),
     /// Shows the column types and size of a table, or the columns of a job's prepared data or features; needs no
     /// cluster
     #[command(
-        after_help = "Examples:\n  sheaf data schema data/transactions\n  sheaf data schema job.yaml --table customers -o json\n  sheaf data schema job.yaml --after prepare\n  sheaf data schema job.yaml --after features -o json\n\n--after prepare reads no rows. --after features fits the feature steps on the training rows among the first\n--fit-rows prepared rows, so a category that only occurs later has no feature here, but may have one in the job."
+        after_help = "Examples:\n  sheaf data schema data/transactions\n  sheaf data schema job.yaml --table customers -o json\n  \
+             sheaf data schema job.yaml --after prepare\n  sheaf data schema job.yaml --after features -o json\n\n--after \
+             prepare reads no rows. --after features fits the feature steps on the training rows among the \
+             first\n--fit-rows prepared rows, so a category that only occurs later has no feature here, but may have one \
+             in the job."
     )]
     Schema(DataSchemaArgs),
     /// Profiles each column of a table, a query or a job's prepared data: missing values, distributions and warnings;
     /// needs no cluster
     #[command(
-        after_help = "Examples:\n  sheaf data profile data/transactions\n  sheaf data profile 'logs/2026-*/*.csv' --target clicked\n  sheaf data profile job.yaml --duplicates\n  sheaf data profile \"SELECT * FROM t WHERE amount > 0\" --table t=data/transactions -o json"
+        after_help = "Examples:\n  sheaf data profile data/transactions\n  sheaf data profile 'logs/2026-*/*.csv' --target \
+             clicked\n  sheaf data profile job.yaml --duplicates\n  sheaf data profile \"SELECT * FROM t WHERE amount > \
+             0\" --table t=data/transactions -o json"
     )]
     Profile(ProfileArgs),
 }
@@ -198,18 +210,18 @@ pub struct ProfileArgs {
     pub time: Option<String>,
     /// Additional allowed locations.
     #[command(flatten)]
-    pub roots: RootArgs,
+    pub roots: AllowRootArgs,
     /// CSV options.
     #[command(flatten)]
-    pub text: TextArgs,
+    pub text: CsvArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Selects the data that `sheaf data head` and `sheaf data schema` preview.
 #[derive(Debug, Args)]
-pub struct LookArgs {
+pub struct PreviewArgs {
     /// Data (file, directory, glob or URL) or a job file
     pub path: String,
     /// Table of the job file to show [default: its only table]
@@ -220,10 +232,10 @@ pub struct LookArgs {
     pub set: Vec<(String, String)>,
     /// Additional allowed locations.
     #[command(flatten)]
-    pub roots: RootArgs,
+    pub roots: AllowRootArgs,
     /// CSV options.
     #[command(flatten)]
-    pub text: TextArgs,
+    pub text: CsvArgs,
 }
 
 /// Arguments of `sheaf data head`.
@@ -231,13 +243,13 @@ pub struct LookArgs {
 pub struct HeadArgs {
     /// The data to preview.
     #[command(flatten)]
-    pub look: LookArgs,
+    pub look: PreviewArgs,
     /// Number of rows to show
     #[arg(short = 'n', long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     pub rows: u32,
     /// The job stage to preview.
     #[command(flatten)]
-    pub after: AfterArgs,
+    pub after: PreviewStageArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table", value_name = "FORMAT")]
     pub output: RowFormat,
@@ -248,10 +260,10 @@ pub struct HeadArgs {
 
 /// Selects the stage of a job whose output is previewed.
 #[derive(Debug, Args)]
-pub struct AfterArgs {
+pub struct PreviewStageArgs {
     /// For a job file, shows the data after this stage instead of an input table
     #[arg(id = "after", long = "after", value_enum, conflicts_with = "table", value_name = "STAGE")]
-    pub stage: Option<Stage>,
+    pub stage: Option<PreviewStage>,
     /// With --after features: number of prepared rows whose training rows are used to fit the steps; 0 uses all
     /// [default: 100000]
     #[arg(long, value_name = "ROWS", requires = "after")]
@@ -260,7 +272,7 @@ pub struct AfterArgs {
 
 /// A stage of a job whose output can be previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Stage {
+pub enum PreviewStage {
     /// The output of the `prepare` SQL
     Prepare,
     /// The feature matrix: key, target and weight, followed by the model's input features
@@ -272,23 +284,23 @@ pub enum Stage {
 pub struct DataSchemaArgs {
     /// The data to preview.
     #[command(flatten)]
-    pub look: LookArgs,
+    pub look: PreviewArgs,
     /// The job stage to preview.
     #[command(flatten)]
-    pub after: AfterArgs,
+    pub after: PreviewStageArgs,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 }
 
 /// Parses an RFC 3339 timestamp into nanoseconds since the Unix epoch.
-fn time(text: &str) -> Result<i64, String> {
-    let wrong = || format!("invalid timestamp `{text}`: expected the form 2026-11-01T06:00:00Z, with a year from 1678 to 2261");
-    let parsed = chrono::DateTime::parse_from_rfc3339(text).map_err(|_| wrong())?;
-    parsed.timestamp_nanos_opt().ok_or_else(wrong)
+fn parse_timestamp_ns(text: &str) -> Result<i64, String> {
+    let invalid = || format!("invalid timestamp `{text}`: expected the form 2026-11-01T06:00:00Z, with a year from 1678 to 2261");
+    let parsed = chrono::DateTime::parse_from_rfc3339(text).map_err(|_| invalid())?;
+    parsed.timestamp_nanos_opt().ok_or_else(invalid)
 }
 
-fn delimiter(text: &str) -> Result<char, String> {
+fn parse_delimiter(text: &str) -> Result<char, String> {
     let text = if text == "\\t" { "\t" } else { text };
     match text.as_bytes() {
         [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Ok(char::from(*byte)),
@@ -301,20 +313,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
-        assert_eq!(time("1970-01-01T00:00:01.5Z"), Ok(1_500_000_000));
-        assert_eq!(time("1970-01-01T02:00:00+02:00"), Ok(0));
+    fn parses_rfc3339_timestamps() {
+        assert_eq!(parse_timestamp_ns("1970-01-01T00:00:01.5Z"), Ok(1_500_000_000));
+        assert_eq!(parse_timestamp_ns("1970-01-01T02:00:00+02:00"), Ok(0));
         for bad in ["", "now", "2026-11-01", "2026-11-01T06:00:00", "9999-01-01T00:00:00Z"] {
-            assert!(time(bad).is_err_and(|e| e.contains("invalid timestamp")), "{bad}");
+            assert!(parse_timestamp_ns(bad).is_err_and(|e| e.contains("invalid timestamp")), "{bad}");
         }
     }
 
     #[test]
-    fn delimiters() {
-        assert_eq!(delimiter(";"), Ok(';'));
-        assert_eq!(delimiter("\\t"), Ok('\t'));
+    fn parses_single_character_delimiters() {
+        assert_eq!(parse_delimiter(";"), Ok(';'));
+        assert_eq!(parse_delimiter("\\t"), Ok('\t'));
         for bad in ["", ";;", "ä", "\"", "\n"] {
-            assert!(delimiter(bad).is_err(), "{bad}");
+            assert!(parse_delimiter(bad).is_err(), "{bad}");
         }
     }
 }

@@ -5,19 +5,22 @@ use std::time::Duration;
 use chrono::{DateTime, Datelike as _, NaiveDate, NaiveTime};
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::{AskArgs, FileArgs, duration};
+use super::{ClusterRequestArgs, JobFileArgs, duration};
 
 /// Subcommands of `sheaf triggers`.
 #[derive(Debug, Subcommand)]
 pub enum TriggersCommand {
     /// Adds a trigger that submits a job file on a schedule or an event; replaces a trigger with the same name
     #[command(
-        after_help = "The trigger stores a copy of the job file, so later edits have no effect. A trigger runs one job at a time.\n\nExamples:\n  sheaf triggers add nightly score.yaml --cron \"0 3 * * *\" --zone Europe/Berlin\n  sheaf triggers add look watch.yaml --on-files s3://lake/transactions/\n  sheaf triggers add retrain job.yaml --on-limit card-fraud@production\n  sheaf triggers add report report.yaml --after card-fraud"
+        after_help = "The trigger stores a copy of the job file, so later edits have no effect. A trigger runs one job at a \
+             time.\n\nExamples:\n  sheaf triggers add nightly score.yaml --cron \"0 3 * * *\" --zone Europe/Berlin\n  \
+             sheaf triggers add look watch.yaml --on-files s3://lake/transactions/\n  sheaf triggers add retrain job.yaml \
+             --on-limit card-fraud@production\n  sheaf triggers add report report.yaml --after card-fraud"
     )]
     Add(Box<AddTriggerArgs>),
     /// Lists the triggers
     #[command(after_help = "Example:\n  sheaf triggers list -o json")]
-    List(AskArgs),
+    List(ClusterRequestArgs),
     /// Shows a trigger's history: when it fired, why, and the outcome
     #[command(after_help = "Example:\n  sheaf triggers show retrain")]
     Show(TriggerArgs),
@@ -33,7 +36,7 @@ pub struct TriggerArgs {
     pub name: String,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: AskArgs,
+    pub ask: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf triggers add`.
@@ -46,7 +49,7 @@ pub struct AddTriggerArgs {
     pub trigger: TriggerArgs,
     /// Job file and overrides.
     #[command(flatten)]
-    pub file: FileArgs,
+    pub file: JobFileArgs,
     /// Fires on a cron schedule (minute, hour, day, month, weekday), or @hourly, @daily or @weekly. The scheduled time
     /// is the job's `$now`
     #[arg(long, group = "cause", value_name = "SCHEDULE")]
@@ -56,7 +59,7 @@ pub struct AddTriggerArgs {
     pub zone: String,
     /// Start of the schedule, which may be in the past to backfill: 2026-04-01 (UTC) or 2026-04-01T06:00:00+02:00
     /// [default: now]
-    #[arg(long, value_parser = moment, value_name = "TIME", group = "times")]
+    #[arg(long, value_parser = parse_start_time_ms, value_name = "TIME", group = "times")]
     pub from: Option<i64>,
     /// Runs only the latest missed scheduled time; by default all missed times run, in order
     #[arg(long, group = "times")]
@@ -89,7 +92,7 @@ pub struct AddTriggerArgs {
 }
 
 /// Parses a date or an RFC 3339 timestamp into milliseconds since the Unix epoch.
-fn moment(text: &str) -> Result<i64, String> {
+fn parse_start_time_ms(text: &str) -> Result<i64, String> {
     let time = DateTime::parse_from_rfc3339(text)
         .map(|time| time.to_utc())
         .or_else(|_| text.parse().map(|day: NaiveDate| day.and_time(NaiveTime::MIN).and_utc()));

@@ -4,80 +4,83 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sheaf_proto::v1;
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 
-use super::{print, print_json, within};
-use crate::cli::{DrainArgs, Format, StatusArgs};
-use crate::connect::{connect, place};
-use crate::embedded::Client;
-use crate::failure::Failure;
-use crate::render::{Align, Look, facts, format, table};
+use super::{print, print_json, with_timeout};
+use crate::cli::{DrainArgs, OutputFormat, StatusArgs};
+use crate::connect::{connect, resolve_connection};
+use crate::embedded::JobClient;
+use crate::failure::CommandError;
+use crate::render::{ColumnAlign, OutputStyle, format, key_value_list, table};
 
 /// Polling interval while waiting for a worker to drain.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows the coordinator and its workers.
-pub async fn status(args: StatusArgs) -> Result<Exit, Failure> {
-    let place = place(&args.ask.connect)?;
+pub async fn status(args: StatusArgs) -> Result<ExitReason, CommandError> {
+    let place = resolve_connection(&args.ask.connect)?;
     let mut client = connect(&place).await?;
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
     match args.ask.output {
-        Format::Json => print_json(&cluster_json(&place.target.address, &cluster)),
-        Format::Table => print(&text(&place.target.address, &cluster, &Look::stdout())),
+        OutputFormat::Json => print_json(&cluster_json(&place.target.address, &cluster)),
+        OutputFormat::Table => print(&render_status(&place.target.address, &cluster, &OutputStyle::stdout())),
     }
 }
 
 /// Drains a worker, and optionally waits until it has left.
-pub async fn drain(args: DrainArgs) -> Result<Exit, Failure> {
-    let mut client = connect(&place(&args.ask.connect)?).await?;
-    let workers = workers(&mut client).await?;
-    let worker = chosen(&workers, &args.worker)?;
+pub async fn drain(args: DrainArgs) -> Result<ExitReason, CommandError> {
+    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
+    let workers = list_workers(&mut client).await?;
+    let worker = resolve_worker(&workers, &args.worker)?;
     client.drain_worker(v1::DrainWorkerRequest { worker }).await?;
     let state = if args.wait {
-        within(args.timeout, "the worker is still draining", gone(&mut client, worker)).await?;
+        with_timeout(args.timeout, "the worker is still draining", wait_until_removed(&mut client, worker)).await?;
         "gone"
     } else {
         "draining"
     };
     match args.ask.output {
-        Format::Json => print_json(&json!({"worker": worker, "state": state})),
-        Format::Table if args.wait => print(&format!("worker {worker} has left the cluster")),
-        Format::Table => print(&format!("worker {worker} is draining and will exit after finishing its assigned shards")),
+        OutputFormat::Json => print_json(&json!({"worker": worker, "state": state})),
+        OutputFormat::Table if args.wait => print(&format!("worker {worker} has left the cluster")),
+        OutputFormat::Table => print(&format!("worker {worker} is draining and will exit after finishing its assigned shards")),
     }
 }
 
-async fn workers(client: &mut Client) -> Result<Vec<v1::WorkerSummary>, Failure> {
+async fn list_workers(client: &mut JobClient) -> Result<Vec<v1::WorkerSummary>, CommandError> {
     Ok(client.get_cluster(v1::GetClusterRequest {}).await?.into_inner().workers)
 }
 
-async fn gone(client: &mut Client, worker: u64) -> Result<(), Failure> {
-    while workers(client).await?.iter().any(|known| known.worker == worker) {
-        tokio::time::sleep(LOOK_EVERY).await;
+async fn wait_until_removed(client: &mut JobClient, worker: u64) -> Result<(), CommandError> {
+    while list_workers(client).await?.iter().any(|summary| summary.worker == worker) {
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Returns the ID of the worker whose ID or unique name is `text`.
-fn chosen(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, Failure> {
+fn resolve_worker(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, CommandError> {
     if let Some(found) = workers.iter().find(|w| w.worker.to_string() == text) {
         return Ok(found.worker);
     }
     let named: Vec<u64> = workers.iter().filter(|w| w.name == text).map(|w| w.worker).collect();
     match named[..] {
         [one] => Ok(one),
-        [] => Err(Failure::new(Exit::NotFound, format!("worker {text} not found; `sheaf cluster status` lists the workers"))),
+        [] => Err(CommandError::new(
+            ExitReason::NotFound,
+            format!("worker {text} not found; `sheaf cluster status` lists the workers"),
+        )),
         _ => {
             let numbers: Vec<String> = named.iter().map(u64::to_string).collect();
             let message = format!("{} workers are named {text} ({}); specify the worker ID", named.len(), numbers.join(", "));
-            Err(Failure::new(Exit::NotFound, message))
+            Err(CommandError::new(ExitReason::NotFound, message))
         }
     }
 }
 
-fn text(address: &str, cluster: &v1::GetClusterResponse, look: &Look) -> String {
+fn render_status(address: &str, cluster: &v1::GetClusterResponse, look: &OutputStyle) -> String {
     let threads: u32 = cluster.workers.iter().map(|w| w.threads).sum();
     let memory: u64 = cluster.workers.iter().map(|w| w.memory_bytes).sum();
-    let mut out = facts(
+    let mut out = key_value_list(
         &[
             ("coordinator".into(), format!("{address}, version {}, term {}", cluster.version, cluster.term)),
             ("store".into(), cluster.store.clone()),
@@ -94,16 +97,16 @@ fn text(address: &str, cluster: &v1::GetClusterResponse, look: &Look) -> String 
         return out;
     }
     let heads = [
-        ("worker", Align::Right),
-        ("name", Align::Left),
-        ("state", Align::Left),
-        ("threads", Align::Right),
-        ("memory", Align::Right),
-        ("cached", Align::Right),
-        ("spilled", Align::Right),
-        ("assigned", Align::Right),
-        ("simd", Align::Left),
-        ("address", Align::Left),
+        ("worker", ColumnAlign::Right),
+        ("name", ColumnAlign::Left),
+        ("state", ColumnAlign::Left),
+        ("threads", ColumnAlign::Right),
+        ("memory", ColumnAlign::Right),
+        ("cached", ColumnAlign::Right),
+        ("spilled", ColumnAlign::Right),
+        ("assigned", ColumnAlign::Right),
+        ("simd", ColumnAlign::Left),
+        ("address", ColumnAlign::Left),
     ];
     let row = |w: &v1::WorkerSummary| {
         vec![
@@ -176,13 +179,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_go_by_number_or_a_name_of_their_own() {
+    fn workers_resolve_by_id_or_unique_name() {
         let worker = |worker: u64, name: &str| v1::WorkerSummary { worker, name: name.into(), ..Default::default() };
         let workers = [worker(1, "a"), worker(2, "b"), worker(3, "b"), worker(4, "1")];
-        assert_eq!(chosen(&workers, "1").ok(), Some(1));
-        assert_eq!(chosen(&workers, "a").ok(), Some(1));
-        for unclear in ["b", "c", "9"] {
-            assert_eq!(chosen(&workers, unclear).map_err(|f| f.exit), Err(Exit::NotFound), "{unclear}");
+        assert_eq!(resolve_worker(&workers, "1").ok(), Some(1));
+        assert_eq!(resolve_worker(&workers, "a").ok(), Some(1));
+        for unresolvable in ["b", "c", "9"] {
+            assert_eq!(resolve_worker(&workers, unresolvable).map_err(|f| f.exit), Err(ExitReason::NotFound), "{unresolvable}");
         }
     }
 }

@@ -11,65 +11,65 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use serde_json::{Map, Value, json};
 use sheaf_dataflow::dataset::{Dataset, NO_ROWS};
-use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_input};
-use sheaf_dataflow::scratch::Scratch;
-use sheaf_dataflow::session::create_session;
-use sheaf_dataflow::stores::Stores;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
-use sheaf_dataflow::view::{Beside, View};
-use sheaf_job::{Confidence, Job, LabelUse, Roles};
-use sheaf_learn::metrics::assess::{self, Assessed, Assessment};
-use sheaf_learn::metrics::intervals::Difference;
-use sheaf_learn::metrics::{Metric, usual};
-use sheaf_learn::model::{Model, Task, likeliest};
+use sheaf_dataflow::view::{AuxiliaryColumn, EncodingSpec};
+use sheaf_job::{ColumnRoles, ConfidenceSpec, Job, LabelUse};
+use sheaf_learn::metrics::assess::{self, AssessmentResult, AssessmentSpec};
+use sheaf_learn::metrics::intervals::MetricDifference;
+use sheaf_learn::metrics::{MetricDefinition, default_metric_names};
+use sheaf_learn::model::{Model, PredictionTask, most_probable_class};
 use sheaf_learn::program::{self, ProgramSpec};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Segment};
-use sheaf_records::artifact::Artifact;
-use sheaf_records::documents::Documents;
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
-use sheaf_records::order::pin_now;
-use sheaf_records::registry::{Record, Registry};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::pin_now;
+use sheaf_records::registry::{ModelRecord, ModelRegistry};
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::stores::StoreRegistry;
 
-use super::scored::{Given, prepared};
+use super::scoring_input::{ScoringDataFlags, prepare_dataset};
 use super::{print, print_json, setup};
-use crate::cli::{CompareArgs, Format};
-use crate::failure::Failure;
-use crate::render::{Look, compared};
+use crate::cli::{CompareArgs, OutputFormat};
+use crate::failure::CommandError;
+use crate::render::{OutputStyle, comparison};
 
 /// One of the models being compared.
-struct Side {
+struct ComparedModel {
     reference: String,
-    record: Record,
-    artifact: Artifact,
+    record: ModelRecord,
+    artifact: ModelArtifact,
     /// Index of the prepared table that this model scores.
-    rows: usize,
+    table_index: usize,
 }
 
 /// A model's predictions and metrics for all rows.
 #[derive(Default)]
-struct Scored {
+struct ModelScores {
     /// Predictions in row-major order, with `outputs` values per row.
     scores: Vec<f64>,
     outputs: usize,
     /// Values of the key and `--keep` columns as strings, one vector per column.
-    names: Vec<Vec<String>>,
+    id_columns: Vec<Vec<String>>,
     /// True labels; empty if the data has none.
     target: Vec<f64>,
     /// Per-row value that determines the row's bootstrap weights.
-    lots: Vec<f64>,
+    bootstrap_keys: Vec<f64>,
     /// Decision threshold of the model.
-    cut: f64,
+    threshold: f64,
     /// True if the rows have neither weights nor groups, which DeLong's test requires.
     is_plain: bool,
-    metrics: Option<Assessed>,
+    metrics: Option<AssessmentResult>,
 }
 
 /// Prepared rows, shared by all models that have the same SQL and tables.
-struct Rows {
+struct PreparedRows {
     job: Job,
     dataset: Dataset,
     now_ns: i64,
@@ -78,74 +78,87 @@ struct Rows {
 }
 
 /// Evaluates models on the same rows and prints the comparison.
-pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
-    let store = setup::store(&args.store)?;
-    let own = setup::stores(setup::store_options(&store, &[])?)?;
-    let (registry, documents) = (Registry::new(own.clone(), &store), Documents::new(own, &store));
+pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
+    let store = setup::store_location(&args.store)?;
+    let stores_for_registry = setup::open_stores(setup::store_options(&store, &[])?)?;
+    let (registry, documents) =
+        (ModelRegistry::new(stores_for_registry.clone(), &store), DocumentStore::new(stores_for_registry, &store));
     let mut records = Vec::new();
     for reference in &args.models {
         records.push(registry.resolve(reference).await?);
     }
-    let scratch = Scratch::new(None, "sheaf-compare-");
-    let scratch = scratch.map_err(|e| Failure::new(Exit::Failed, format!("failed to create a temporary directory: {e}")))?;
+    let scratch = ScratchDir::new(None, "sheaf-compare-");
+    let scratch =
+        scratch.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
     let mut roots = vec![scratch.path().to_owned()];
     // An imported model has no SQL, so it scores the rows of the first model that was not imported.
     let leader = records.iter().position(|record| record.imported.is_none()).unwrap_or(0);
-    let (mut jobs, mut places): (Vec<Job>, Vec<usize>) = (Vec::new(), Vec::new());
+    let (mut jobs, mut table_indices): (Vec<Job>, Vec<usize>) = (Vec::new(), Vec::new());
     for record in &records {
-        let own = if record.imported.is_some() { &records[leader] } else { record };
-        let (job, allowed) = given(&args, &records, own)?;
+        let stores_for_registry = if record.imported.is_some() { &records[leader] } else { record };
+        let (job, allowed) = preparation_job(&args, &records, stores_for_registry)?;
         roots.extend(allowed);
-        let found = jobs.iter().position(|known| *known == job);
-        places.push(found.unwrap_or(jobs.len()));
+        let found = jobs.iter().position(|existing| *existing == job);
+        table_indices.push(found.unwrap_or(jobs.len()));
         jobs.extend(found.is_none().then_some(job));
     }
-    let stores = setup::stores(setup::store_options(&store, &roots)?)?;
-    let mut sides = Vec::new();
-    for ((record, reference), rows) in records.into_iter().zip(&args.models).zip(places) {
-        let artifact = Artifact::load(&documents, &record.artifact, &record.sha256).await?;
-        sides.push(Side { reference: reference.clone(), record, artifact, rows });
+    let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
+    let mut models = Vec::new();
+    for ((record, reference), rows) in records.into_iter().zip(&args.models).zip(table_indices) {
+        let artifact = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
+        models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index: rows });
     }
-    let task = sides[0].artifact.model.task();
-    if let Some(other) = sides.iter().find(|side| side.artifact.model.task() != task) {
+    let task = models[0].artifact.model.task();
+    if let Some(other) = models.iter().find(|side| side.artifact.model.task() != task) {
         let (a, b) = (task.name(), other.artifact.model.task().name());
-        return Err(Failure::usage(format!("{} and {} cannot be compared because their tasks differ: {a} and {b}", args.models[0], other.reference)));
+        return Err(CommandError::usage(format!(
+            "{} and {} cannot be compared because their tasks differ: {a} and {b}",
+            args.models[0], other.reference
+        )));
     }
     let mut tables = Vec::new();
     for (i, mut job) in jobs.into_iter().enumerate() {
-        let readers: Vec<&Side> = sides.iter().filter(|side| side.rows == i).collect();
+        let readers: Vec<&ComparedModel> = models.iter().filter(|side| side.table_index == i).collect();
         describe_input(&args, &mut job, &readers);
-        tables.push(rows(job, &stores, &scratch.path().join(i.to_string())).await?);
+        tables.push(prepare_rows(job, &stores, &scratch.path().join(i.to_string())).await?);
     }
-    let leader = sides[leader].artifact.pipeline.target.clone();
+    let leader = models[leader].artifact.pipeline.target.clone();
     let mut all = Vec::new();
-    for side in &sides {
-        let scored = score(&args, side, &tables[side.rows], leader.as_ref(), &stores).await;
-        all.push(scored.map_err(|e| Failure { message: format!("{}: {}", side.reference, e.message), ..e })?);
+    for side in &models {
+        let scored = score_model(&args, side, &tables[side.table_index], leader.as_ref(), &stores).await;
+        all.push(scored.map_err(|e| CommandError { message: format!("{}: {}", side.reference, e.message), ..e })?);
     }
-    let result = result(&args, &sides, &all)?;
+    let result = comparison_json(&args, &models, &all)?;
     match args.output {
-        Format::Json => print_json(&result),
-        Format::Table => print(&compared::compared(&result, &Look::stdout())),
+        OutputFormat::Json => print_json(&result),
+        OutputFormat::Table => print(&comparison::model_comparison(&result, &OutputStyle::stdout())),
     }
 }
 
 /// Returns the job that prepares a model's rows, and the paths that it reads. Ignores `--table` overrides for tables
 /// that only other models have.
-fn given(args: &CompareArgs, all: &[Record], record: &Record) -> Result<(Job, Vec<std::path::PathBuf>), Failure> {
-    let has = |record: &Record, name: &str| record.job.tables.iter().any(|table| table.name == name);
+fn preparation_job(
+    args: &CompareArgs,
+    all: &[ModelRecord],
+    record: &ModelRecord,
+) -> Result<(Job, Vec<std::path::PathBuf>), CommandError> {
+    let has = |record: &ModelRecord, name: &str| record.job.tables.iter().any(|table| table.name == name);
     let is_others = |name: &str| !has(record, name) && all.iter().any(|other| has(other, name));
     let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !is_others(name)).cloned().collect();
-    let (job, roots) = Given { table: &table, input: args.input.as_deref(), set: &args.set }.job(record)?;
+    let (job, roots) = ScoringDataFlags { table: &table, input: args.input.as_deref(), set: &args.set }.scoring_job(record)?;
     // Keep the query column, because ranking metrics are computed per query.
-    let columns =
-        Roles { query: record.job.columns.query.clone(), categorical: Vec::new(), ignore: Vec::new(), ..job.columns.clone() };
+    let columns = ColumnRoles {
+        query: record.job.columns.query.clone(),
+        categorical: Vec::new(),
+        ignore: Vec::new(),
+        ..job.columns.clone()
+    };
     // Normalize the name and seed, so that jobs that prepare the same rows compare equal and share them.
     Ok((Job { columns, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }
 
 /// Tells the planner the training types and the features of the models that score a job's rows.
-fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&Side]) {
+fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&ComparedModel]) {
     let trained = readers.iter().find(|side| side.record.imported.is_none()).map_or(&[][..], |side| &side.record.tables[..]);
     let mut types: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, kind) in readers.iter().flat_map(|side| pipeline_features(&side.artifact.pipeline)) {
@@ -165,18 +178,19 @@ fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&Side]) {
 
 /// Prepares the rows that training would have used. If there are none, or their label columns are absent, it prepares the rows
 /// that `sheaf predict` would score.
-async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Result<Rows, Failure> {
+async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path::Path) -> Result<PreparedRows, CommandError> {
     let now_ns = setup::now_ns();
     pin_now(&mut job, now_ns);
     let create_folder = |name: &str| {
         let folder = scratch.join(name);
-        std::fs::create_dir_all(&folder).map_err(|e| Failure::new(Exit::Failed, format!("failed to create {}: {e}", folder.display())))?;
-        Ok::<_, Failure>(folder)
+        std::fs::create_dir_all(&folder)
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create {}: {e}", folder.display())))?;
+        Ok::<_, CommandError>(folder)
     };
     let labelled = plan(&job, stores, now_ns).await;
     match labelled {
-        Ok(planned) => match prepared(&planned, stores, &create_folder("labelled")?).await {
-            Ok(dataset) => return Ok(Rows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
+        Ok(planned) => match prepare_dataset(&planned, stores, &create_folder("labelled")?).await {
+            Ok(dataset) => return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
             Err(failure) if failure.message.contains(NO_ROWS) => {}
             Err(failure) => return Err(failure),
         },
@@ -188,34 +202,37 @@ async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Resul
         input.labels = LabelUse::Optional;
     }
     let planned = plan(&job, stores, now_ns).await?;
-    let dataset = prepared(&planned, stores, &create_folder("unlabelled")?).await?;
-    Ok(Rows { job, dataset, now_ns: planned.now_ns, has_labels: false })
+    let dataset = prepare_dataset(&planned, stores, &create_folder("unlabelled")?).await?;
+    Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }
 
 /// Returns the specification for reading the target column, or `None` for clustering.
 ///
 /// This is normally the model's own. An imported model whose classes are just 0, 1, ... takes the class labels of
 /// `leader`, the first model that was not imported.
-fn target(side: &Side, leader: Option<&TargetSpec>, column: &str) -> Option<TargetSpec> {
+fn target_spec(side: &ComparedModel, leader: Option<&TargetSpec>, column: &str) -> Option<TargetSpec> {
     let own = side.artifact.pipeline.target.as_ref();
     let numbers = |spec: &TargetSpec| spec.classes().iter().enumerate().all(|(i, class)| *class == i.to_string());
     let theirs = leader.filter(|leader| {
         side.record.imported.is_some() && own.is_some_and(|own| numbers(own) && own.classes().len() == leader.classes().len())
     });
-    let plain =
-        || TargetSpec { column: column.to_owned(), data_type: sheaf_job::features::Type::Float64, kind: TargetKind::Number };
+    let plain = || TargetSpec {
+        column: column.to_owned(),
+        data_type: sheaf_job::features::FeatureType::Float64,
+        kind: TargetKind::Number,
+    };
     let spec = theirs.or(own).cloned().unwrap_or_else(plain);
-    (side.artifact.model.task() != Task::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
+    (side.artifact.model.task() != PredictionTask::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
 }
 
 /// Scores the prepared rows with one model, and computes its metrics if there are labels.
-async fn score(
+async fn score_model(
     args: &CompareArgs,
-    side: &Side,
-    rows: &Rows,
+    side: &ComparedModel,
+    rows: &PreparedRows,
     leader: Option<&TargetSpec>,
-    stores: &Stores,
-) -> Result<Scored, Failure> {
+    stores: &StoreRegistry,
+) -> Result<ModelScores, CommandError> {
     let schema = rows.dataset.schema();
     let has = |name: &str| schema.column_with_name(name).is_some();
     let mut pipeline = side.artifact.pipeline.clone();
@@ -226,69 +243,81 @@ async fn score(
         .or_else(|| rows.job.columns.target.clone())
         .or_else(|| pipeline.target.as_ref().map(|t| t.column.clone()));
     if let Some(missing) = args.target.as_ref().filter(|target| !has(target)) {
-        return Err(Failure::usage(format!("target column `{missing}` not found in the data")));
+        return Err(CommandError::usage(format!("target column `{missing}` not found in the data")));
     }
     let role = |name: &Option<String>| name.clone().filter(|name| has(name));
     let column = column.filter(|column| has(column) && (rows.has_labels || args.target.is_some()));
-    let mut view = View {
-        target: column.and_then(|column| target(side, leader, &column)),
+    let mut view = EncodingSpec {
+        target: column.and_then(|column| target_spec(side, leader, &column)),
         weight: role(&rows.job.columns.weight).filter(|_| rows.has_labels),
         query: role(&rows.job.columns.query),
-        ..View::scoring(&pipeline)
+        ..EncodingSpec::scoring(&pipeline)
     };
-    let together = view.query.clone().or(role(&rows.job.columns.group));
-    let is_plain = together.is_none() && view.weight.is_none();
-    view.add(Beside::Lot(together));
+    let group_column = view.query.clone().or(role(&rows.job.columns.group));
+    let is_plain = group_column.is_none() && view.weight.is_none();
+    view.add_auxiliary(AuxiliaryColumn::Lot(group_column));
     let names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has(name)).cloned().collect();
     let mut inputs = view.inputs();
     inputs.extend(names.iter().cloned());
     inputs.sort();
     inputs.dedup();
-    let reader = Reader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
-    let compiled = view.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(Fault::from)?;
+    let reader = ShardReader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
+    let compiled = view.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(ExecutionError::from)?;
     let model = &side.artifact.model;
-    let (opened, outputs) = (model.open(&pipeline.schema), model.outputs(&pipeline.schema));
-    let mut out = Scored { outputs, names: vec![Vec::new(); names.len()], cut: model.cut(), is_plain, ..Scored::default() };
+    let (opened, outputs) = (model.create_scorer(&pipeline.schema), model.output_count(&pipeline.schema));
+    let mut out = ModelScores {
+        outputs,
+        id_columns: vec![Vec::new(); names.len()],
+        threshold: model.decision_threshold(),
+        is_plain,
+        ..ModelScores::default()
+    };
     let mut shards = Vec::new();
     let mut stream = std::pin::pin!(reader.shards(0..rows.dataset.shards()));
     while let Some(shard) = stream.next().await {
         let shard = shard?;
-        for (name, texts) in names.iter().zip(&mut out.names) {
+        for (name, texts) in names.iter().zip(&mut out.id_columns) {
             let Some(array) = shard.batch.column_by_name(name) else { continue };
-            let written = |e| Failure::new(Exit::Failed, format!("column `{name}`: {e}"));
+            let format_error = |e| CommandError::new(ExitReason::Failed, format!("column `{name}`: {e}"));
             let format = FormatOptions::default();
-            let formatter = ArrayFormatter::try_new(array, &format).map_err(written)?;
+            let formatter = ArrayFormatter::try_new(array, &format).map_err(format_error)?;
             texts.extend((0..array.len()).map(|row| formatter.value(row).to_string()));
         }
-        let mut encoded: EncodedShard = compiled.encode(&shard).map_err(Fault::from)?;
+        let mut encoded: EncodedShard = compiled.encode(&shard).map_err(ExecutionError::from)?;
         let lots = encoded.columns.pop();
-        out.lots.extend((0..encoded.rows).filter_map(|row| lots.as_ref()?.number(row)));
+        out.bootstrap_keys.extend((0..encoded.rows).filter_map(|row| lots.as_ref()?.number(row)));
         let scores = opened.predict(&encoded, 0..encoded.rows);
         out.target.extend(encoded.target.iter().flat_map(|target| target.iter().copied()));
-        let of = |output: usize| Column::F64(scores.iter().skip(output).step_by(outputs).copied().collect());
+        let output_column = |output: usize| EncodedColumn::F64(scores.iter().skip(output).step_by(outputs).copied().collect());
         // Keep the target, weights and groups, and replace the features with the scores.
-        shards.push(EncodedShard { columns: (0..outputs).map(of).chain(lots).collect(), ..encoded });
+        shards.push(EncodedShard { columns: (0..outputs).map(output_column).chain(lots).collect(), ..encoded });
         out.scores.extend(scores);
     }
-    let is_known = view.target.is_some() && side.artifact.model.task() != Task::Cluster;
+    let has_labels = view.target.is_some() && side.artifact.model.task() != PredictionTask::Cluster;
     let replicates = if args.models.len() > 1 { args.replicates } else { 0 };
-    out.metrics = if is_known { Some(measured(model, outputs, replicates, &shards)?) } else { None };
+    out.metrics = if has_labels { Some(compute_metrics(model, outputs, replicates, &shards)?) } else { None };
     Ok(out)
 }
 
 /// Computes the task's default metrics and their bootstrap replicates.
 ///
 /// The columns of each shard are the scores, followed by the bootstrap keys.
-fn measured(model: &Model, outputs: usize, replicates: u32, shards: &[EncodedShard]) -> Result<Assessed, Failure> {
-    let names = usual(model.task()).into_iter().map(str::to_owned).collect();
-    let asked = Assessment::of(model.task(), Vec::new(), outputs, Segment::Train, names);
-    let feature = |at: usize| Feature { name: at.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+fn compute_metrics(
+    model: &Model,
+    outputs: usize,
+    replicates: u32,
+    shards: &[EncodedShard],
+) -> Result<AssessmentResult, CommandError> {
+    let names = default_metric_names(model.task()).into_iter().map(str::to_owned).collect();
+    let assessment = AssessmentSpec::new(model.task(), Vec::new(), outputs, DataSplit::Train, names);
+    let feature = |at: usize| EncodedFeature { name: at.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let spec = ProgramSpec {
         name: assess::NAME.to_owned(),
-        params: json!(Assessment { cut: model.cut(), lots: Some(outputs), replicates, ..asked }),
-        schema: Schema { features: (0..=outputs).map(feature).collect(), classes: Vec::new() },
+        params: json!(AssessmentSpec { cut: model.decision_threshold(), lots: Some(outputs), replicates, ..assessment }),
+        schema: EncodedSchema { features: (0..=outputs).map(feature).collect(), classes: Vec::new() },
     };
-    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("failed to evaluate the predictions: {e}"));
+    let failed =
+        |e: &dyn std::fmt::Display| CommandError::new(ExitReason::Failed, format!("failed to evaluate the predictions: {e}"));
     let program = spec.build().map_err(|e| failed(&e))?;
     let value = program::run(&*program, shards).map_err(|e| failed(&e))?;
     serde_json::from_value(value).map_err(|e| failed(&e))
@@ -298,19 +327,25 @@ fn measured(model: &Model, outputs: usize, replicates: u32, shards: &[EncodedSha
 ///
 /// Returns `None` unless both models scored the same rows with the same labels and bootstrap keys, which a paired test
 /// requires.
-fn tests(task: Task, first: &Scored, other: &Scored, places: &[Option<usize>]) -> Option<Map<String, Value>> {
+fn significance_tests(
+    task: PredictionTask,
+    first: &ModelScores,
+    other: &ModelScores,
+    row_matches: &[Option<usize>],
+) -> Option<Map<String, Value>> {
     let (own, theirs) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
-    let places: Vec<usize> = places.iter().copied().collect::<Option<_>>()?;
-    let is_same =
-        |(row, place): (usize, &usize)| (first.lots[row], first.target[row]) == (other.lots[*place], other.target[*place]);
-    if places.len() != other.lots.len() || !places.iter().enumerate().all(is_same) {
+    let row_matches: Vec<usize> = row_matches.iter().copied().collect::<Option<_>>()?;
+    let is_same = |(row, place): (usize, &usize)| {
+        (first.bootstrap_keys[row], first.target[row]) == (other.bootstrap_keys[*place], other.target[*place])
+    };
+    if row_matches.len() != other.bootstrap_keys.len() || !row_matches.iter().enumerate().all(is_same) {
         return None;
     }
-    let level = Confidence::default().level;
-    let of = |name: &String| {
+    let level = ConfidenceSpec::default().level;
+    let test_metric = |name: &String| {
         let found = if name == "auc" && first.is_plain && other.is_plain {
-            let second: Vec<f64> = places.iter().map(|place| other.scores[*place]).collect();
-            Difference::delong(
+            let second: Vec<f64> = row_matches.iter().map(|place| other.scores[*place]).collect();
+            MetricDifference::delong(
                 &first.scores,
                 &second,
                 &first.target.iter().map(|class| *class == 1.0).collect::<Vec<_>>(),
@@ -318,46 +353,47 @@ fn tests(task: Task, first: &Scored, other: &Scored, places: &[Option<usize>]) -
             )?
         } else {
             let difference = theirs.models[0].value(name)? - own.models[0].value(name)?;
-            Difference::paired(difference, &own.replicates_of(name), &theirs.replicates_of(name), level)?
+            MetricDifference::paired(difference, &own.replicate_values(name), &theirs.replicate_values(name), level)?
         };
-        let mut told = json!(found);
-        told["verdict"] = json!(found.verdict(Metric::parse(task, name).ok()?.higher_is_better));
-        Some((name.clone(), told))
+        let mut entry = json!(found);
+        entry["verdict"] = json!(found.verdict(MetricDefinition::parse(task, name).ok()?.higher_is_better));
+        Some((name.clone(), entry))
     };
-    Some(own.models[0].metrics.keys().filter_map(of).collect())
+    Some(own.models[0].metrics.keys().filter_map(test_metric).collect())
 }
 
 /// Returns the largest absolute difference between two predictions for a row, and whether the predicted classes differ.
-fn apart(task: Task, a: &[f64], b: &[f64], cuts: [f64; 2]) -> (f64, bool) {
-    let most = a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
+fn prediction_distance(task: PredictionTask, a: &[f64], b: &[f64], thresholds: [f64; 2]) -> (f64, bool) {
+    let max_difference = a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
     let class = |scores: &[f64], cut: f64| match task {
-        Task::Binary => usize::from(scores[0] >= cut),
-        Task::Multiclass => likeliest(scores),
+        PredictionTask::Binary => usize::from(scores[0] >= cut),
+        PredictionTask::Multiclass => most_probable_class(scores),
         _ => 0,
     };
-    (most, class(a, cuts[0]) != class(b, cuts[1]))
+    (max_difference, class(a, thresholds[0]) != class(b, thresholds[1]))
 }
 
 /// Returns, for each row of `first`, the index of the matching row of `other`: by position if they share their rows,
 /// otherwise by key.
-fn matched(first: &Scored, other: &Scored, same_rows: bool, keys: usize) -> Result<Vec<Option<usize>>, String> {
-    let count = |scored: &Scored| scored.scores.len() / scored.outputs;
+fn match_rows(first: &ModelScores, other: &ModelScores, same_rows: bool, keys: usize) -> Result<Vec<Option<usize>>, String> {
+    let count = |scored: &ModelScores| scored.scores.len() / scored.outputs;
     if same_rows {
         return Ok((0..count(first)).map(Some).collect());
     }
-    if keys == 0 || first.names.len() < keys || other.names.len() < keys {
+    if keys == 0 || first.id_columns.len() < keys || other.id_columns.len() < keys {
         return Err("their jobs use different `prepare` SQL and have no `columns.key` to match rows by".to_owned());
     }
-    let key = |scored: &Scored, row: usize| scored.names[..keys].iter().map(|texts| texts[row].clone()).collect::<Vec<_>>();
+    let key =
+        |scored: &ModelScores, row: usize| scored.id_columns[..keys].iter().map(|texts| texts[row].clone()).collect::<Vec<_>>();
     let places: HashMap<Vec<String>, usize> = (0..count(other)).map(|row| (key(other, row), row)).collect();
     Ok((0..count(first)).map(|row| places.get(&key(first, row)).copied()).collect())
 }
 
 /// Builds the JSON result: the metrics of each model, and its differences from the first model.
-fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, Failure> {
+fn comparison_json(args: &CompareArgs, sides: &[ComparedModel], all: &[ModelScores]) -> Result<Value, CommandError> {
     let first = &all[0];
     let task = sides[0].artifact.model.task();
-    let model = |(side, scored): (&Side, &Scored)| {
+    let model = |(side, scored): (&ComparedModel, &ModelScores)| {
         let metrics = scored.metrics.as_ref().map(|found| &found.models[0].metrics);
         let undefined = scored.metrics.as_ref().map(|found| &found.models[0].undefined);
         json!({
@@ -366,65 +402,69 @@ fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, F
         })
     };
     let models: Vec<Value> = sides.iter().zip(all).map(model).collect();
-    let keys = names_of(args, sides).len() - args.keep.len();
+    let keys = id_column_names(args, sides).len() - args.keep.len();
     let mut differences = Vec::new();
     for (side, other) in sides.iter().zip(all).skip(1) {
         let failed = |why: String| {
-            Failure::usage(format!("{} and {}: {why}\n  hint: pass prepared data with --input", args.models[0], side.reference))
+            CommandError::usage(format!(
+                "{} and {}: {why}\n  hint: pass prepared data with --input",
+                args.models[0], side.reference
+            ))
         };
         if first.outputs != other.outputs {
             return Err(failed("the models have different numbers of classes".to_owned()));
         }
-        let places = matched(first, other, side.rows == sides[0].rows, keys).map_err(failed)?;
-        differences.push(difference(args, task, first, other, &places, &names_of(args, sides), &side.reference));
+        let places = match_rows(first, other, side.table_index == sides[0].table_index, keys).map_err(failed)?;
+        differences.push(difference_json(args, task, first, other, &places, &id_column_names(args, sides), &side.reference));
     }
     Ok(json!({"task": task, "models": models, "differences": differences}))
 }
 
 /// Returns the names of the columns that identify rows in the output: the key, followed by the `--keep` columns.
-fn names_of(args: &CompareArgs, sides: &[Side]) -> Vec<String> {
+fn id_column_names(args: &CompareArgs, sides: &[ComparedModel]) -> Vec<String> {
     let leader = sides.iter().find(|side| side.record.imported.is_none()).unwrap_or(&sides[0]);
     leader.record.job.columns.key.iter().chain(&args.keep).cloned().collect()
 }
 
 /// Summarizes the differences between two models' predictions, and lists the rows that differ most.
-fn difference(
+fn difference_json(
     args: &CompareArgs,
-    task: Task,
-    first: &Scored,
-    other: &Scored,
-    places: &[Option<usize>],
+    task: PredictionTask,
+    first: &ModelScores,
+    other: &ModelScores,
+    row_matches: &[Option<usize>],
     names: &[String],
     reference: &str,
 ) -> Value {
     let outputs = first.outputs;
-    let of = |scored: &Scored, row: usize| scored.scores[row * outputs..(row + 1) * outputs].to_vec();
+    let row_scores = |scored: &ModelScores, row: usize| scored.scores[row * outputs..(row + 1) * outputs].to_vec();
     let (mut sum, mut largest, mut classes, mut found) = (0.0, 0.0_f64, 0_u64, Vec::new());
-    for (row, place) in places.iter().enumerate() {
+    for (row, place) in row_matches.iter().enumerate() {
         let Some(place) = place else { continue };
-        let (distance, is_other) = apart(task, &of(first, row), &of(other, *place), [first.cut, other.cut]);
+        let (distance, class_differs) =
+            prediction_distance(task, &row_scores(first, row), &row_scores(other, *place), [first.threshold, other.threshold]);
         if distance.is_nan() {
             continue;
         }
         sum += distance;
         largest = largest.max(distance);
-        classes += u64::from(is_other);
+        classes += u64::from(class_differs);
         found.push((distance, row, *place));
     }
     let rows = found.len();
     found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let shown = found.iter().take(args.rows).filter(|(distance, ..)| *distance > 0.0).map(|(distance, row, place)| {
-        let own = names.iter().zip(&first.names).map(|(name, texts)| (name.clone(), json!(texts[*row])));
+        let own = names.iter().zip(&first.id_columns).map(|(name, texts)| (name.clone(), json!(texts[*row])));
         let out: Map<String, Value> = own.collect();
         json!({
             "row": row, "columns": out, "target": first.target.get(*row),
-            "predictions": [of(first, *row), of(other, *place)], "difference": distance,
+            "predictions": [row_scores(first, *row), row_scores(other, *place)], "difference": distance,
         })
     });
     json!({
         "model": reference, "rows": rows, "mean": if rows > 0 { sum / rows as f64 } else { 0.0 }, "largest": largest,
-        "other_class": matches!(task, Task::Binary | Task::Multiclass).then_some(classes),
-        "tests": tests(task, first, other, places),
+        "other_class": matches!(task, PredictionTask::Binary | PredictionTask::Multiclass).then_some(classes),
+        "tests": significance_tests(task, first, other, row_matches),
         "furthest": shown.collect::<Vec<_>>(),
     })
 }

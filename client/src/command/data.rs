@@ -2,66 +2,67 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use sheaf_demo_data::{GenerateOptions, Generated, Watch, dataset, generate as write};
-use sheaf_records::exit::Exit;
+use sheaf_demo_data::{GenerateOptions, GenerationProgress, GenerationSummary, find_dataset, generate as write};
+use sheaf_records::exit::ExitReason;
 
 use super::print;
 use crate::cli::GenerateArgs;
-use crate::failure::Failure;
-use crate::render::{Look, Phase, Progress, facts};
+use crate::failure::CommandError;
+use crate::render::{OutputStyle, PhaseTracker, ProgressReporter, key_value_list};
 
 /// Writes a dataset and prints a summary of it.
-pub fn generate(args: &GenerateArgs) -> Result<Exit, Failure> {
-    let progress = if args.quiet { Progress::quiet() } else { Progress::stderr() };
-    let usual = dataset(&args.name).map_err(|e| Failure::usage(format!("{e:#}")))?.rows;
+pub fn generate(args: &GenerateArgs) -> Result<ExitReason, CommandError> {
+    let progress = if args.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+    let default_rows = find_dataset(&args.name).map_err(|e| CommandError::usage(format!("{e:#}")))?.default_size;
     let options = GenerateOptions {
         name: args.name.clone(),
-        rows: args.rows.unwrap_or(usual),
+        rows: args.rows.unwrap_or(default_rows),
         seed: args.seed,
         out: args.out.clone(),
         files: args.files,
         threads: args.threads,
     };
-    let generated = with_progress(&options, &progress).map_err(|e| Failure::usage(format!("{e:#}")))?;
-    print(&facts(&generated.facts, &Look::stdout()))
+    let generated = generate_with_progress(&options, &progress).map_err(|e| CommandError::usage(format!("{e:#}")))?;
+    print(&key_value_list(&generated.facts, &OutputStyle::stdout()))
 }
 
 /// Generates a dataset, with a progress bar for each table.
-pub fn with_progress(options: &GenerateOptions, progress: &Progress) -> anyhow::Result<Generated> {
-    let dataset = dataset(&options.name)?;
-    let bars = Bars { dataset: dataset.name, several: dataset.tables.len() > 1, progress, phase: Mutex::new(None) };
+pub fn generate_with_progress(options: &GenerateOptions, progress: &ProgressReporter) -> anyhow::Result<GenerationSummary> {
+    let dataset = find_dataset(&options.name)?;
+    let bars =
+        TableProgress { dataset: dataset.name, has_several_tables: dataset.tables.len() > 1, progress, phase: Mutex::new(None) };
     let generated = write(options, &bars)?;
-    bars.end();
+    bars.finish_bar();
     Ok(generated)
 }
 
 /// Shows a progress bar for the table that is being generated.
-struct Bars<'a> {
+struct TableProgress<'a> {
     dataset: &'static str,
-    several: bool,
-    progress: &'a Progress,
-    phase: Mutex<Option<Phase>>,
+    has_several_tables: bool,
+    progress: &'a ProgressReporter,
+    phase: Mutex<Option<PhaseTracker>>,
 }
 
-impl Bars<'_> {
+impl TableProgress<'_> {
     /// Finishes the current progress bar. A poisoned lock is safe to use, because the value is only ever replaced as a
     /// whole.
-    fn end(&self) {
+    fn finish_bar(&self) {
         if let Some(phase) = self.phase.lock().unwrap_or_else(PoisonError::into_inner).take() {
             phase.finish();
         }
     }
 }
 
-impl Watch for Bars<'_> {
-    fn table(&self, name: &str, units: u64, noun: &'static str) {
-        self.end();
-        let table = if self.several { format!(": {name}") } else { String::new() };
+impl GenerationProgress for TableProgress<'_> {
+    fn start_table(&self, name: &str, units: u64, noun: &'static str) {
+        self.finish_bar();
+        let table = if self.has_several_tables { format!(": {name}") } else { String::new() };
         let phase = self.progress.phase(&format!("generate {}{table}", self.dataset), Some(units), noun);
         *self.phase.lock().unwrap_or_else(PoisonError::into_inner) = Some(phase);
     }
 
-    fn made(&self, units: u64) {
+    fn advance(&self, units: u64) {
         if let Some(phase) = &*self.phase.lock().unwrap_or_else(PoisonError::into_inner) {
             phase.advance(units);
         }

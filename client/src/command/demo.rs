@@ -4,17 +4,17 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_demo_data::{Dataset, GenerateOptions, dataset};
-use sheaf_records::exit::Exit;
+use sheaf_demo_data::{DemoDataset, GenerateOptions, find_dataset};
+use sheaf_records::exit::ExitReason;
 
-use super::data::with_progress;
+use super::data::generate_with_progress;
 use super::run::run;
-use crate::cli::{DemoArgs, FileArgs, Format, RootArgs, RunArgs};
-use crate::failure::Failure;
-use crate::render::Progress;
+use crate::cli::{AllowRootArgs, DemoArgs, JobFileArgs, OutputFormat, RunArgs};
+use crate::failure::CommandError;
+use crate::render::ProgressReporter;
 
 /// The example job file of each dataset.
-const JOBS: &[(&str, &str)] = &[
+const DEMO_JOBS: &[(&str, &str)] = &[
     ("card-fraud", include_str!("../../../examples/card-fraud/job.yaml")),
     ("churn", include_str!("../../../examples/churn/job.yaml")),
     ("click-logs", include_str!("../../../examples/click-logs/job.yaml")),
@@ -25,60 +25,67 @@ const JOBS: &[(&str, &str)] = &[
 ];
 
 /// Runs a demo.
-pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
-    let dataset = dataset(&args.name).map_err(|e| Failure::usage(format!("{e:#}")))?;
+pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
+    let dataset = find_dataset(&args.name).map_err(|e| CommandError::usage(format!("{e:#}")))?;
     let folder = args.dir.join(&args.name);
     let data = folder.join("data");
     let output = args.embedded.local.output;
-    let progress = if args.embedded.local.quiet { Progress::quiet() } else { Progress::stderr() };
+    let progress = if args.embedded.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     let options = GenerateOptions {
         name: args.name.clone(),
-        rows: args.rows.unwrap_or(dataset.rows),
+        rows: args.rows.unwrap_or(dataset.default_size),
         seed: args.seed,
-        out: out(&data, dataset),
+        out: output_directory(&data, dataset),
         files: None,
         threads: 0,
     };
-    let generated = tokio::task::spawn_blocking(move || with_progress(&options, &progress)).await;
+    let generated = tokio::task::spawn_blocking(move || generate_with_progress(&options, &progress)).await;
     generated
-        .map_err(|e| Failure::new(Exit::Failed, format!("data generation failed: {e}")))?
-        .map_err(|e| Failure::usage(format!("{e:#}")))?;
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("data generation failed: {e}")))?
+        .map_err(|e| CommandError::usage(format!("{e:#}")))?;
     let file = folder.join("job.yaml");
     write_job(dataset, &file)?;
-    let data = std::path::absolute(&data).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
+    let data = std::path::absolute(&data).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
     let exit = run(RunArgs {
-        file: FileArgs { file: file.clone(), set: vec![("data".into(), data.to_string_lossy().into_owned())], table: Vec::new() },
-        roots: RootArgs::default(),
+        file: JobFileArgs {
+            file: file.clone(),
+            set: vec![("data".into(), data.to_string_lossy().into_owned())],
+            table: Vec::new(),
+        },
+        roots: AllowRootArgs::default(),
         embedded: args.embedded,
         report: None,
         deadline: None,
     })
     .await?;
-    if output == Format::Table && exit == Exit::Done {
-        super::print(&next(dataset, &folder, &file))?;
+    if output == OutputFormat::Table && exit == ExitReason::Done {
+        super::print(&next_steps(dataset, &folder, &file))?;
     }
     Ok(exit)
 }
 
 /// Returns the output directory for the generator, chosen so that each table ends up in `data/TABLE`.
-fn out(data: &Path, dataset: &Dataset) -> PathBuf {
+fn output_directory(data: &Path, dataset: &DemoDataset) -> PathBuf {
     match dataset.tables {
         [only] => data.join(only),
         _ => data.to_owned(),
     }
 }
 
-fn write_job(dataset: &Dataset, file: &Path) -> Result<(), Failure> {
-    let job = JOBS.iter().find(|(name, _)| *name == dataset.name);
-    let (_, job) = job.ok_or_else(|| Failure::new(Exit::Failed, format!("no demo job for dataset {}", dataset.name)))?;
-    std::fs::write(file, job).map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}", file.display())))
+fn write_job(dataset: &DemoDataset, file: &Path) -> Result<(), CommandError> {
+    let job = DEMO_JOBS.iter().find(|(name, _)| *name == dataset.name);
+    let (_, job) =
+        job.ok_or_else(|| CommandError::new(ExitReason::Failed, format!("no demo job for dataset {}", dataset.name)))?;
+    std::fs::write(file, job)
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", file.display())))
 }
 
 /// Returns the commands to suggest after a successful demo.
-fn next(dataset: &Dataset, folder: &Path, file: &Path) -> String {
+fn next_steps(dataset: &DemoDataset, folder: &Path, file: &Path) -> String {
     let (name, table, folder, file) = (dataset.name, dataset.tables[0], folder.display(), file.display());
     format!(
-        "\nThe demo's job file is {file}. Try:\n  sheaf plan {file}\n  sheaf run {file} --workers 3\n  sheaf models show {name}@latest\n  sheaf predict {name}@latest --table {table}={folder}/data/{table} --to {folder}/predictions"
+        "\nThe demo's job file is {file}. Try:\n  sheaf plan {file}\n  sheaf run {file} --workers 3\n  sheaf models show \
+         {name}@latest\n  sheaf predict {name}@latest --table {table}={folder}/data/{table} --to {folder}/predictions"
     )
 }
 
@@ -89,17 +96,17 @@ mod tests {
 
     #[test]
     fn every_dataset_has_its_job() {
-        let names: Vec<&str> = JOBS.iter().map(|(name, _)| *name).collect();
+        let names: Vec<&str> = DEMO_JOBS.iter().map(|(name, _)| *name).collect();
         assert_eq!(names, DATASETS.iter().map(|d| d.name).collect::<Vec<_>>());
-        for (name, job) in JOBS {
+        for (name, job) in DEMO_JOBS {
             assert!(job.lines().any(|line| line == format!("name: {name}")), "{name}");
         }
     }
 
     #[test]
-    fn tables_lie_in_folders_of_their_names() {
+    fn each_table_gets_a_directory_of_its_name() {
         for dataset in DATASETS {
-            let folder = out(Path::new("data"), dataset);
+            let folder = output_directory(Path::new("data"), dataset);
             let parts = folder.components().count();
             assert_eq!(parts, if dataset.tables.len() == 1 { 2 } else { 1 }, "{}", dataset.name);
         }

@@ -6,31 +6,31 @@ use std::path::PathBuf;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sheaf_proto::v1;
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use sheaf_records::job_result::{JobResult, PhaseTiming};
 
 use super::run::write_report;
 use super::submit::estimate_json;
 pub use super::submit::watch;
-use super::{print, print_json, print_raw, within};
-use crate::cli::{CancelArgs, Format, JobsListArgs, LogsArgs, ReportArgs, ShowJobArgs};
-use crate::connect::{connect, place};
-use crate::embedded::Client;
-use crate::failure::{Failure, is_transient};
+use super::{print, print_json, print_raw, with_timeout};
+use crate::cli::{CancelArgs, JobsListArgs, LogsArgs, OutputFormat, ReportArgs, ShowJobArgs};
+use crate::connect::{connect, resolve_connection};
+use crate::embedded::JobClient;
+use crate::failure::{CommandError, is_transient};
 use crate::render::jobs::{job_card, job_table, log_line};
-use crate::render::queries::{question_card, question_json, question_table, stages_json};
-use crate::render::{Look, Progress};
+use crate::render::queries::{query_card, query_json, query_table, stages_json};
+use crate::render::{OutputStyle, ProgressReporter};
 use crate::watch::{follow, interrupted, reconnect};
 
 /// Number of log lines remembered for deduplication after a reconnect. The coordinator retains fewer than this.
-const REMEMBERED: usize = 20_000;
+const MAX_REMEMBERED_LINES: usize = 20_000;
 
 /// Log levels in order of increasing severity.
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 /// Lists jobs.
-pub async fn list(args: JobsListArgs) -> Result<Exit, Failure> {
-    let mut client = connect(&place(&args.ask.connect)?).await?;
+pub async fn list(args: JobsListArgs) -> Result<ExitReason, CommandError> {
+    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
     let request = v1::ListJobsRequest {
         state: args.state.unwrap_or_default(),
         namespace: args.namespace.unwrap_or_default(),
@@ -38,49 +38,49 @@ pub async fn list(args: JobsListArgs) -> Result<Exit, Failure> {
         ended_questions: args.questions,
     };
     let listed = client.list_jobs(request).await?.into_inner();
-    let (now_ms, look) = (super::setup::now_ms(), Look::stdout());
+    let (now_ms, look) = (super::setup::now_ms(), OutputStyle::stdout());
     let jobs = || job_table(&listed.jobs, listed.matched, now_ms, &look);
-    let questions = || question_table(&listed.questions, now_ms, &look);
+    let queries = || query_table(&listed.questions, now_ms, &look);
     match args.ask.output {
-        Format::Json if args.questions => print_json(&listed.questions.iter().map(question_json).collect()),
-        Format::Json => print_json(&Value::Array(listed.jobs.iter().map(job_json).collect())),
-        Format::Table if args.questions => print(&questions()),
-        Format::Table if listed.questions.is_empty() => print(&jobs()),
-        Format::Table => print(&format!("{}\n\n{}", jobs().trim_end(), questions())),
+        OutputFormat::Json if args.questions => print_json(&listed.questions.iter().map(query_json).collect()),
+        OutputFormat::Json => print_json(&Value::Array(listed.jobs.iter().map(job_json).collect())),
+        OutputFormat::Table if args.questions => print(&queries()),
+        OutputFormat::Table if listed.questions.is_empty() => print(&jobs()),
+        OutputFormat::Table => print(&format!("{}\n\n{}", jobs().trim_end(), queries())),
     }
 }
 
 /// Shows the details of a job or an ad-hoc query.
-pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
-    let mut client = connect(&place(&args.ask.connect)?).await?;
-    let answer = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
-    if let Some(question) = &answer.question {
+pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
+    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
+    let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
+    if let Some(question) = &response.question {
         return match args.ask.output {
-            Format::Json => print_json(&question_json(question)),
-            Format::Table => print(&question_card(question, super::setup::now_ms(), &Look::stdout())),
+            OutputFormat::Json => print_json(&query_json(question)),
+            OutputFormat::Table => print(&query_card(question, super::setup::now_ms(), &OutputStyle::stdout())),
         };
     }
-    let job = job_of(answer, &args.job)?;
-    let result = result_of(&job)?;
-    let work: Option<Vec<PhaseTiming>> = parsed(&job.work, &job.job)?;
+    let job = job_from_response(response, &args.job)?;
+    let result = parse_job_result(&job)?;
+    let work: Option<Vec<PhaseTiming>> = parse_json_field(&job.work, &job.job)?;
     match args.ask.output {
-        Format::Json => {
+        OutputFormat::Json => {
             let mut value = job_json(&job);
             // A running job reports its stage timings directly. A finished job has them in its result.
             value["work"] = json!(work.or_else(|| result.as_ref()?.work.clone()));
             value["result"] = json!(result);
             print_json(&value)
         }
-        Format::Table => print(&job_card(&job, result.as_ref(), super::setup::now_ms(), &Look::stdout())),
+        OutputFormat::Table => print(&job_card(&job, result.as_ref(), super::setup::now_ms(), &OutputStyle::stdout())),
     }
 }
 
 /// Writes a job's HTML report.
-pub async fn report(args: ReportArgs) -> Result<Exit, Failure> {
-    let mut client = connect(&place(&args.connect)?).await?;
-    let job = get(&mut client, &args.job).await?;
-    let Some(result) = result_of(&job)? else {
-        return Err(Failure::usage(format!("job {} is {} and has no result yet", job.job, job.state)));
+pub async fn report(args: ReportArgs) -> Result<ExitReason, CommandError> {
+    let mut client = connect(&resolve_connection(&args.connect)?).await?;
+    let job = fetch_job(&mut client, &args.job).await?;
+    let Some(result) = parse_job_result(&job)? else {
+        return Err(CommandError::usage(format!("job {} is {} and has no result yet", job.job, job.state)));
     };
     let file = args.to.unwrap_or_else(|| PathBuf::from(format!("report-{}.html", job.job)));
     write_report(&file, &result, &[])?;
@@ -88,28 +88,28 @@ pub async fn report(args: ReportArgs) -> Result<Exit, Failure> {
 }
 
 /// Prints a job's log. With `--follow`, it reconnects if the coordinator restarts.
-pub async fn logs(args: LogsArgs) -> Result<Exit, Failure> {
+pub async fn logs(args: LogsArgs) -> Result<ExitReason, CommandError> {
     tokio::select! {
         biased;
-        () = interrupted() => Ok(Exit::Interrupted),
+        () = interrupted() => Ok(ExitReason::Interrupted),
         printed = print_lines(&args) => printed,
     }
 }
 
-async fn print_lines(args: &LogsArgs) -> Result<Exit, Failure> {
-    let place = place(&args.connect)?;
+async fn print_lines(args: &LogsArgs) -> Result<ExitReason, CommandError> {
+    let place = resolve_connection(&args.connect)?;
     let mut client = connect(&place).await?;
-    let job = get(&mut client, &args.job).await?.job;
-    let mut printer = Printer::new(args);
+    let job = fetch_job(&mut client, &args.job).await?.job;
+    let mut printer = LogPrinter::new(args);
     loop {
         let request =
             v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
-        let lost = match attend(&mut client, request, &mut printer).await {
-            Ok(true) => return Ok(Exit::Done),
+        let lost = match stream_log(&mut client, request, &mut printer).await {
+            Ok(true) => return Ok(ExitReason::Done),
             Ok(false) => "it closed the log stream".to_owned(),
-            Err(Gone::Lost(status)) if args.follow => status.message().to_owned(),
-            Err(Gone::Lost(status)) => return Err(status.into()),
-            Err(Gone::Failed(failure)) => return Err(failure),
+            Err(LogStreamError::Lost(status)) if args.follow => status.message().to_owned(),
+            Err(LogStreamError::Lost(status)) => return Err(status.into()),
+            Err(LogStreamError::Failed(failure)) => return Err(failure),
         };
         eprintln!("lost the connection to the coordinator at {} ({lost}); reconnecting", place.target.address);
         client = reconnect(&place, &lost).await?;
@@ -117,25 +117,29 @@ async fn print_lines(args: &LogsArgs) -> Result<Exit, Failure> {
 }
 
 /// The reason why a log stream stopped.
-enum Gone {
+enum LogStreamError {
     /// A transient connection failure.
     Lost(tonic::Status),
     /// A permanent failure that retrying cannot fix.
-    Failed(Failure),
+    Failed(CommandError),
 }
 
-impl From<tonic::Status> for Gone {
+impl From<tonic::Status> for LogStreamError {
     fn from(status: tonic::Status) -> Self {
-        if is_transient(&status) { Gone::Lost(status) } else { Gone::Failed(status.into()) }
+        if is_transient(&status) { LogStreamError::Lost(status) } else { LogStreamError::Failed(status.into()) }
     }
 }
 
 /// Prints the log lines of one connection. Returns false if the stream closed while the followed job is still active.
-async fn attend(client: &mut Client, request: v1::GetJobLogRequest, printer: &mut Printer) -> Result<bool, Gone> {
+async fn stream_log(
+    client: &mut JobClient,
+    request: v1::GetJobLogRequest,
+    printer: &mut LogPrinter,
+) -> Result<bool, LogStreamError> {
     let (job, follow) = (request.job.clone(), request.follow);
     let mut lines = client.get_job_log(request).await?.into_inner();
-    while let Some(answer) = lines.message().await? {
-        printer.print(answer.line.unwrap_or_default()).map_err(Gone::Failed)?;
+    while let Some(response) = lines.message().await? {
+        printer.print(response.line.unwrap_or_default()).map_err(LogStreamError::Failed)?;
     }
     if !follow {
         return Ok(true);
@@ -145,37 +149,37 @@ async fn attend(client: &mut Client, request: v1::GetJobLogRequest, printer: &mu
 }
 
 /// Prints log lines at or above a minimum level, skipping duplicates.
-struct Printer {
-    least: usize,
-    output: Format,
+struct LogPrinter {
+    min_level: usize,
+    output: OutputFormat,
     tail: u32,
-    said: BTreeSet<(u64, String)>,
+    seen: BTreeSet<(u64, String)>,
 }
 
-impl Printer {
+impl LogPrinter {
     fn new(args: &LogsArgs) -> Self {
-        let least = LEVELS.iter().position(|level| *level == args.level).unwrap_or(0);
-        Self { least, output: args.output, tail: args.tail, said: BTreeSet::new() }
+        let min_level = LEVELS.iter().position(|level| *level == args.level).unwrap_or(0);
+        Self { min_level, output: args.output, tail: args.tail, seen: BTreeSet::new() }
     }
 
     /// Returns the number of recent lines to request. After a reconnect it is 0 (all), so that no line is missed.
     fn tail(&self) -> u32 {
-        if self.said.is_empty() { self.tail } else { 0 }
+        if self.seen.is_empty() { self.tail } else { 0 }
     }
 
-    fn print(&mut self, line: v1::LogLine) -> Result<(), Failure> {
+    fn print(&mut self, line: v1::LogLine) -> Result<(), CommandError> {
         // After a reconnect the whole log is sent again. Skip the lines that `--tail` excluded the first time.
-        let early = self.tail > 0 && self.said.first().is_some_and(|(first, _)| line.time_ms < *first);
-        if early || !self.said.insert((line.time_ms, line.text.clone())) {
+        let early = self.tail > 0 && self.seen.first().is_some_and(|(first, _)| line.time_ms < *first);
+        if early || !self.seen.insert((line.time_ms, line.text.clone())) {
             return Ok(());
         }
-        if self.said.len() > REMEMBERED {
-            self.said.pop_first();
+        if self.seen.len() > MAX_REMEMBERED_LINES {
+            self.seen.pop_first();
         }
-        if LEVELS.iter().position(|level| *level == line.level).is_none_or(|level| level >= self.least) {
+        if LEVELS.iter().position(|level| *level == line.level).is_none_or(|level| level >= self.min_level) {
             match self.output {
-                Format::Json => print_raw(&line_json(&line).to_string())?,
-                Format::Table => print(&log_line(&line))?,
+                OutputFormat::Json => print_raw(&line_json(&line).to_string())?,
+                OutputFormat::Table => print(&log_line(&line))?,
             };
         }
         Ok(())
@@ -183,53 +187,58 @@ impl Printer {
 }
 
 /// Cancels a job or an ad-hoc query.
-pub async fn cancel(args: CancelArgs) -> Result<Exit, Failure> {
-    let place = place(&args.ask.connect)?;
+pub async fn cancel(args: CancelArgs) -> Result<ExitReason, CommandError> {
+    let place = resolve_connection(&args.ask.connect)?;
     let mut client = connect(&place).await?;
-    let answer = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
-    let (job, was) = (answer.job, answer.state);
-    let over = !matches!(was.as_str(), "queued" | "running");
-    let kind = if answer.question { "query" } else { "job" };
-    let now = if !over && answer.question {
+    let response = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
+    let (job, was) = (response.job, response.state);
+    let has_ended = !matches!(was.as_str(), "queued" | "running");
+    let kind = if response.question { "query" } else { "job" };
+    let now = if !has_ended && response.question {
         "cancelled".to_owned()
-    } else if !over && args.wait {
-        let goes_on = format!("job {job} is still being cancelled");
-        within(args.patience.timeout, &goes_on, follow(&place, client.clone(), &job, &Progress::quiet())).await?;
-        get(&mut connect(&place).await?, &job).await?.state
+    } else if !has_ended && args.wait {
+        let consequence = format!("job {job} is still being cancelled");
+        with_timeout(args.patience.timeout, &consequence, follow(&place, client.clone(), &job, &ProgressReporter::quiet()))
+            .await?;
+        fetch_job(&mut connect(&place).await?, &job).await?.state
     } else {
         was.clone()
     };
     match args.ask.output {
-        Format::Json => print_json(&json!({"job": job, "was": was, "state": now, "cancelling": !over})),
-        Format::Table if over => print(&format!("{kind} {job} has already ended ({was})")),
-        Format::Table if args.wait || answer.question => print(&format!("{kind} {job}: {now}")),
-        Format::Table => print(&format!("job {job} is being cancelled")),
+        OutputFormat::Json => print_json(&json!({"job": job, "was": was, "state": now, "cancelling": !has_ended})),
+        OutputFormat::Table if has_ended => print(&format!("{kind} {job} has already ended ({was})")),
+        OutputFormat::Table if args.wait || response.question => print(&format!("{kind} {job}: {now}")),
+        OutputFormat::Table => print(&format!("job {job} is being cancelled")),
     }
 }
 
-async fn get(client: &mut Client, job: &str) -> Result<v1::JobSummary, Failure> {
-    let answer = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
-    job_of(answer, job)
+async fn fetch_job(client: &mut JobClient, job: &str) -> Result<v1::JobSummary, CommandError> {
+    let response = client.get_job(v1::GetJobRequest { job: job.to_owned() }).await?.into_inner();
+    job_from_response(response, job)
 }
 
-fn job_of(answer: v1::GetJobResponse, job: &str) -> Result<v1::JobSummary, Failure> {
-    if answer.question.is_some() {
-        return Err(Failure::usage(format!("{job} is an ad-hoc query, not a job; queries can only be shown or cancelled")));
+fn job_from_response(response: v1::GetJobResponse, job: &str) -> Result<v1::JobSummary, CommandError> {
+    if response.question.is_some() {
+        return Err(CommandError::usage(format!("{job} is an ad-hoc query, not a job; queries can only be shown or cancelled")));
     }
-    answer.job.ok_or_else(|| Failure::new(Exit::Failed, format!("the coordinator returned no information for job {job}")))
+    response
+        .job
+        .ok_or_else(|| CommandError::new(ExitReason::Failed, format!("the coordinator returned no information for job {job}")))
 }
 
-fn result_of(job: &v1::JobSummary) -> Result<Option<JobResult>, Failure> {
-    parsed(&job.result, &job.job)
+fn parse_job_result(job: &v1::JobSummary) -> Result<Option<JobResult>, CommandError> {
+    parse_json_field(&job.result, &job.job)
 }
 
 /// Parses a JSON field of a job summary. Returns `None` for an empty string.
-fn parsed<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option<T>, Failure> {
+fn parse_json_field<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option<T>, CommandError> {
     if text.is_empty() {
         return Ok(None);
     }
     let value = serde_json::from_str(text);
-    value.map(Some).map_err(|e| Failure::new(Exit::Failed, format!("failed to parse the coordinator's response for job {job}: {e}")))
+    value.map(Some).map_err(|e| {
+        CommandError::new(ExitReason::Failed, format!("failed to parse the coordinator's response for job {job}: {e}"))
+    })
 }
 
 /// Returns a job summary as JSON.

@@ -2,9 +2,7 @@
 //!
 //! Each command returns an exit code or an error. Errors are printed only here.
 
-mod again;
 mod aliases;
-mod answer;
 mod clean;
 mod cluster;
 mod compare;
@@ -15,22 +13,24 @@ mod demo;
 mod import;
 mod init;
 mod jobs;
-mod look;
 mod models;
 mod monitor;
-mod piped;
 pub mod pki;
 mod plan;
 mod predict;
+mod preview;
 mod profile;
 mod reference;
+mod reproduce;
+mod result_writer;
 mod run;
-mod scored;
+mod scoring_input;
 mod serve;
 mod setup;
 mod shell;
 mod sql;
 mod start;
+mod streaming;
 mod submit;
 mod top;
 mod triggers;
@@ -39,19 +39,21 @@ mod worker;
 
 use std::time::Duration;
 
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use sheaf_records::job_result::JobResult;
 use sheaf_runtime::telemetry;
 
-use crate::cli::{Cli, ClusterCommand, Command, DataCommand, Format, JobsCommand, ModelsCommand, SchemaCommand, StoreCommand};
+use crate::cli::{
+    CliArgs, CliCommand, ClusterCommand, DataCommand, JobsCommand, ModelsCommand, OutputFormat, SchemaCommand, StoreCommand,
+};
 use crate::embedded::STORES_VARIABLE;
-use crate::failure::Failure;
-use crate::render::Look;
+use crate::failure::CommandError;
+use crate::render::OutputStyle;
 use crate::render::escape::{escape_message, escape_styled};
 
 /// Runs a command, prints its error if it fails, and returns the exit code.
-pub fn dispatch(cli: Cli) -> Exit {
-    telemetry::init(log_level(&cli.command), cli.log_format);
+pub fn dispatch(cli: CliArgs) -> ExitReason {
+    telemetry::init(default_log_filter(&cli.command), cli.log_format);
     match execute(cli.command) {
         Ok(exit) => exit,
         Err(failure) => {
@@ -66,125 +68,129 @@ pub fn dispatch(cli: Cli) -> Exit {
 /// Returns the log filter to use when `SHEAF_LOG` is not set.
 ///
 /// Servers log at `info`, workers of an embedded cluster log only problems, and client commands log nothing.
-fn log_level(command: &Command) -> &'static str {
+fn default_log_filter(command: &CliCommand) -> &'static str {
     match command {
         // Workers of an embedded cluster share the user's terminal, where spilling explains why a job is slow.
-        Command::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
+        CliCommand::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
         // openraft logs every vote at `info`.
-        Command::Worker(_) | Command::Coordinator(_) | Command::Serve(_) => "info,openraft=warn",
+        CliCommand::Worker(_) | CliCommand::Coordinator(_) | CliCommand::Serve(_) => "info,openraft=warn",
         _ => "off",
     }
 }
 
-fn execute(command: Command) -> Result<Exit, Failure> {
+fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
     match command {
-        Command::Worker(args) => worker::worker(*args),
-        Command::Coordinator(args) => {
-            wait_on(std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)), coordinator::coordinator(*args))
-        }
-        Command::Submit(args) => wait(submit::submit(args)),
-        Command::Jobs(JobsCommand::List(args)) => wait(jobs::list(args)),
-        Command::Jobs(JobsCommand::Show(args)) => wait(jobs::show(args)),
-        Command::Jobs(JobsCommand::Watch(args)) => wait(jobs::watch(args)),
-        Command::Jobs(JobsCommand::Report(args)) => wait(jobs::report(args)),
-        Command::Jobs(JobsCommand::Logs(args)) => wait(jobs::logs(args)),
-        Command::Jobs(JobsCommand::Cancel(args)) => wait(jobs::cancel(args)),
-        Command::Jobs(JobsCommand::Retry(args)) => wait(submit::retry(args)),
-        Command::Cluster(ClusterCommand::Start(args)) => wait(start::start(args)),
-        Command::Cluster(ClusterCommand::Status(args)) => wait(cluster::status(args)),
-        Command::Cluster(ClusterCommand::Drain(args)) => wait(cluster::drain(args)),
-        Command::Top(args) => top::top(args),
-        Command::Context(command) => context::context(command),
-        Command::Completions { shell } => shell::completions(shell),
-        Command::Man { dir } => shell::man(dir.as_deref()),
-        Command::Sql(args) => wait(sql::sql(*args)),
-        Command::Data(DataCommand::Generate(args)) => data::generate(&args),
-        Command::Data(DataCommand::Head(args)) => wait(look::head(args)),
-        Command::Data(DataCommand::Schema(args)) => wait(look::schema(args)),
-        Command::Data(DataCommand::Profile(args)) => wait(profile::profile(args)),
-        Command::Algorithms(args) => reference::algorithms(&args),
-        Command::Steps(args) => reference::steps(&args),
-        Command::Checks(args) => reference::checks(&args),
-        Command::Metrics(args) => reference::metrics(&args),
-        Command::Schema(SchemaCommand::Job) => print_json(&sheaf_job::file::schema()),
-        Command::Pki(command) => pki::pki(command),
-        Command::Init(args) => wait(init::init(args)),
-        Command::Run(args) => wait(run::run(args)),
-        Command::Plan(args) => wait(plan::plan(args)),
-        Command::Predict(args) => wait(predict::predict(args)),
-        Command::Models(ModelsCommand::List(args)) => wait(models::list(args)),
-        Command::Models(ModelsCommand::Show(args)) => wait(models::show(args)),
-        Command::Models(ModelsCommand::Export(args)) => wait(models::export(args)),
-        Command::Models(ModelsCommand::Import(args)) => wait(import::import(args)),
-        Command::Models(ModelsCommand::Compare(args)) => wait(compare::compare(args)),
-        Command::Models(ModelsCommand::Reproduce(args)) => wait(again::reproduce(args)),
-        Command::Models(ModelsCommand::Publish(args)) => wait(again::publish(args)),
-        Command::Models(ModelsCommand::Promote(args)) => wait(aliases::promote(args)),
-        Command::Models(ModelsCommand::Rollback(args)) => wait(aliases::rollback(args)),
-        Command::Models(ModelsCommand::History(args)) => wait(aliases::history(args)),
-        Command::Models(ModelsCommand::Card(args)) => wait(models::card(args)),
-        Command::Serve(args) => serve::serve(*args),
-        Command::Monitor(args) => wait(monitor::monitor(*args)),
-        Command::Triggers(command) => wait(triggers::triggers(command)),
-        Command::Store(StoreCommand::Clean(args)) => wait(clean::clean(args)),
-        Command::Demo(args) => wait(demo::demo(args)),
+        CliCommand::Worker(args) => worker::worker(*args),
+        CliCommand::Coordinator(args) => block_on_with_threads(
+            std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)),
+            coordinator::coordinator(*args),
+        ),
+        CliCommand::Submit(args) => block_on(submit::submit(args)),
+        CliCommand::Jobs(JobsCommand::List(args)) => block_on(jobs::list(args)),
+        CliCommand::Jobs(JobsCommand::Show(args)) => block_on(jobs::show(args)),
+        CliCommand::Jobs(JobsCommand::Watch(args)) => block_on(jobs::watch(args)),
+        CliCommand::Jobs(JobsCommand::Report(args)) => block_on(jobs::report(args)),
+        CliCommand::Jobs(JobsCommand::Logs(args)) => block_on(jobs::logs(args)),
+        CliCommand::Jobs(JobsCommand::Cancel(args)) => block_on(jobs::cancel(args)),
+        CliCommand::Jobs(JobsCommand::Retry(args)) => block_on(submit::retry(args)),
+        CliCommand::Cluster(ClusterCommand::Start(args)) => block_on(start::start(args)),
+        CliCommand::Cluster(ClusterCommand::Status(args)) => block_on(cluster::status(args)),
+        CliCommand::Cluster(ClusterCommand::Drain(args)) => block_on(cluster::drain(args)),
+        CliCommand::Top(args) => top::top(args),
+        CliCommand::Context(command) => context::context(command),
+        CliCommand::Completions { shell } => shell::completions(shell),
+        CliCommand::Man { dir } => shell::man(dir.as_deref()),
+        CliCommand::Sql(args) => block_on(sql::sql(*args)),
+        CliCommand::Data(DataCommand::Generate(args)) => data::generate(&args),
+        CliCommand::Data(DataCommand::Head(args)) => block_on(preview::head(args)),
+        CliCommand::Data(DataCommand::Schema(args)) => block_on(preview::schema(args)),
+        CliCommand::Data(DataCommand::Profile(args)) => block_on(profile::profile(args)),
+        CliCommand::Algorithms(args) => reference::algorithms(&args),
+        CliCommand::Steps(args) => reference::steps(&args),
+        CliCommand::Checks(args) => reference::checks(&args),
+        CliCommand::Metrics(args) => reference::metrics(&args),
+        CliCommand::Schema(SchemaCommand::Job) => print_json(&sheaf_job::file::schema()),
+        CliCommand::Pki(command) => pki::pki(command),
+        CliCommand::Init(args) => block_on(init::init(args)),
+        CliCommand::Run(args) => block_on(run::run(args)),
+        CliCommand::Plan(args) => block_on(plan::plan(args)),
+        CliCommand::Predict(args) => block_on(predict::predict(args)),
+        CliCommand::Models(ModelsCommand::List(args)) => block_on(models::list(args)),
+        CliCommand::Models(ModelsCommand::Show(args)) => block_on(models::show(args)),
+        CliCommand::Models(ModelsCommand::Export(args)) => block_on(models::export(args)),
+        CliCommand::Models(ModelsCommand::Import(args)) => block_on(import::import(args)),
+        CliCommand::Models(ModelsCommand::Compare(args)) => block_on(compare::compare(args)),
+        CliCommand::Models(ModelsCommand::Reproduce(args)) => block_on(reproduce::reproduce(args)),
+        CliCommand::Models(ModelsCommand::Publish(args)) => block_on(reproduce::publish(args)),
+        CliCommand::Models(ModelsCommand::Promote(args)) => block_on(aliases::promote(args)),
+        CliCommand::Models(ModelsCommand::Rollback(args)) => block_on(aliases::rollback(args)),
+        CliCommand::Models(ModelsCommand::History(args)) => block_on(aliases::history(args)),
+        CliCommand::Models(ModelsCommand::Card(args)) => block_on(models::card(args)),
+        CliCommand::Serve(args) => serve::serve(*args),
+        CliCommand::Monitor(args) => block_on(monitor::monitor(*args)),
+        CliCommand::Triggers(command) => block_on(triggers::triggers(command)),
+        CliCommand::Store(StoreCommand::Clean(args)) => block_on(clean::clean(args)),
+        CliCommand::Demo(args) => block_on(demo::demo(args)),
     }
 }
 
 /// Runs an async command on a runtime with two threads.
-fn wait<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    wait_on(2, future)
+fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
+    block_on_with_threads(2, future)
 }
 
 /// The stack size of runtime threads. Ballista serializes query plans recursively, with up to 50 KiB per operator in a debug
 /// build. Only the pages that are used take memory.
 const THREAD_STACK_BYTES: usize = 128 << 20;
 
-fn wait_on<T>(threads: usize, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_stack_size(THREAD_STACK_BYTES)
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|e| Failure::new(Exit::Failed, format!("failed to start the async runtime: {e}")))?;
+    let runtime =
+        runtime.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to start the async runtime: {e}")))?;
     let result = runtime.block_on(future);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
 }
 
 /// Awaits `future` with an optional timeout. `consequence` tells the user what continues after the timeout.
-async fn within<T>(
+async fn with_timeout<T>(
     timeout: Option<Duration>,
-    goes_on: &str,
-    future: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    consequence: &str,
+    future: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
     let Some(timeout) = timeout else { return future.await };
     match tokio::time::timeout(timeout, future).await {
         Ok(result) => result,
-        Err(_) => Err(Failure::new(Exit::Timeout, format!("timed out after {:.1} s; {goes_on}", timeout.as_secs_f64()))),
+        Err(_) => {
+            Err(CommandError::new(ExitReason::Timeout, format!("timed out after {:.1} s; {consequence}", timeout.as_secs_f64())))
+        }
     }
 }
 
 /// Prints `value` as JSON, or as the human-readable text that `text` renders from it.
-fn show(
-    output: Format,
+fn print_result(
+    output: OutputFormat,
     value: &serde_json::Value,
-    text: impl FnOnce(&serde_json::Value, &Look) -> String,
-) -> Result<Exit, Failure> {
+    text: impl FnOnce(&serde_json::Value, &OutputStyle) -> String,
+) -> Result<ExitReason, CommandError> {
     match output {
-        Format::Json => print_json(value),
-        Format::Table => print(&text(value, &Look::stdout())),
+        OutputFormat::Json => print_json(value),
+        OutputFormat::Table => print(&text(value, &OutputStyle::stdout())),
     }
 }
 
 /// Prints a job's result, as JSON with sorted keys or as text.
-fn print_result(output: Format, result: &JobResult) -> Result<Exit, Failure> {
-    show(output, &serde_json::json!(result), |_, look| crate::render::job_result(result, look))
+fn print_job_result(output: OutputFormat, result: &JobResult) -> Result<ExitReason, CommandError> {
+    print_result(output, &serde_json::json!(result), |_, look| crate::render::job_result(result, look))
 }
 
 /// Prints one JSON value on standard output.
-fn print_json(value: &serde_json::Value) -> Result<Exit, Failure> {
-    let text = serde_json::to_string_pretty(value).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
+fn print_json(value: &serde_json::Value) -> Result<ExitReason, CommandError> {
+    let text = serde_json::to_string_pretty(value).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
     print_raw(&text)
 }
 
@@ -194,19 +200,19 @@ fn print_warning(warning: &str) {
 }
 
 /// Prints text for users on standard output, with control characters escaped.
-fn print(text: &str) -> Result<Exit, Failure> {
+fn print(text: &str) -> Result<ExitReason, CommandError> {
     // Checked first because a log prints many lines, and detecting color support queries the terminal.
-    let styled = text.contains('\u{1b}') && Look::stdout().color;
+    let styled = text.contains('\u{1b}') && OutputStyle::stdout().color;
     if styled { print_raw(&escape_styled(text)) } else { print_raw(&escape_message(text)) }
 }
 
 /// Prints text on standard output without escaping. A broken pipe (`| head`) is not an error.
-fn print_raw(text: &str) -> Result<Exit, Failure> {
+fn print_raw(text: &str) -> Result<ExitReason, CommandError> {
     use std::io::Write as _;
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(Exit::Failed, format!("failed to write to standard output: {e}")))
+            Err(CommandError::new(ExitReason::Failed, format!("failed to write to standard output: {e}")))
         }
-        _ => Ok(Exit::Done),
+        _ => Ok(ExitReason::Done),
     }
 }

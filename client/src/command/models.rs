@@ -7,66 +7,76 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use sheaf_records::artifact::Artifact;
-use sheaf_records::documents::Documents;
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
-use sheaf_records::observation::History;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::observation::ObservationLog;
 use sheaf_records::profile::TrainingProfile;
-use sheaf_records::registry::{Record, Registry, name_of};
+use sheaf_records::registry::{ModelRecord, ModelRegistry, model_name};
 use sheaf_records::{onnx, portable};
 
 use super::{print, print_json, setup};
-use crate::cli::{CardArgs, ExportArgs, Format, ListArgs, ShowArgs, StoreArgs};
-use crate::failure::Failure;
-use crate::render::{Look, model_card, models_table};
+use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs, StoreArgs};
+use crate::failure::CommandError;
+use crate::render::{OutputStyle, model_card, models_table};
 
 /// Opens the registry of a store.
-pub fn registry(args: &StoreArgs) -> Result<Registry, Failure> {
-    let store = setup::store(args)?;
-    let stores = setup::stores(setup::store_options(&store, &[])?)?;
-    Ok(Registry::new(stores, store))
+pub fn open_registry(args: &StoreArgs) -> Result<ModelRegistry, CommandError> {
+    let store = setup::store_location(args)?;
+    let stores = setup::open_stores(setup::store_options(&store, &[])?)?;
+    Ok(ModelRegistry::new(stores, store))
 }
 
 /// Lists all models.
-pub async fn list(args: ListArgs) -> Result<Exit, Failure> {
-    let registry = registry(&args.store)?;
+pub async fn list(args: ListArgs) -> Result<ExitReason, CommandError> {
+    let registry = open_registry(&args.store)?;
     let mut models = Vec::new();
     for record in registry.list().await? {
         let aliases = registry.aliases(record.name.as_deref().unwrap_or_default()).await?;
-        let own: Vec<&String> = aliases.iter().filter(|(_, v)| Some(**v) == record.version).map(|(a, _)| a).collect();
+        let version_aliases: Vec<&String> = aliases.iter().filter(|(_, v)| Some(**v) == record.version).map(|(a, _)| a).collect();
         let mut manifest = manifest(&record)?;
-        manifest["aliases"] = json!(own);
+        manifest["aliases"] = json!(version_aliases);
         models.push(manifest);
     }
     match args.output {
-        Format::Json => print_json(&Value::Array(models)),
-        Format::Table => print(&models_table(&models, &Look::stdout())),
+        OutputFormat::Json => print_json(&Value::Array(models)),
+        OutputFormat::Table => print(&models_table(&models, &OutputStyle::stdout())),
     }
 }
 
 /// Shows one model.
-pub async fn show(args: ShowArgs) -> Result<Exit, Failure> {
-    let registry = registry(&args.store)?;
+pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
+    let registry = open_registry(&args.store)?;
     let record = registry.resolve(&args.model).await?;
-    super::show(args.output, &described(&registry, &record).await?, |manifest, look| model_card(manifest, &record.result, look))
+    super::print_result(args.output, &detailed_manifest(&registry, &record).await?, |manifest, look| {
+        model_card(manifest, &record.result, look)
+    })
 }
 
 /// Writes an HTML model card.
-pub async fn card(args: CardArgs) -> Result<Exit, Failure> {
-    let registry = registry(&args.store)?;
+pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
+    let registry = open_registry(&args.store)?;
     let record = registry.resolve(&args.model).await?;
-    let (mut manifest, model) = (described(&registry, &record).await?, record.pinned());
-    manifest["inputs"] = json!(Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
-    let mut seen = History::of(registry.shelf(), name_of(&model)).newest(super::monitor::DRAWN).await?;
-    seen.retain(|seen| seen.model == model);
-    write_whole(&args.out, crate::report::card(&model, &manifest, &record.result, &seen).as_bytes())
-        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}; choose another file with `--out`", args.out.display())))?;
+    let (mut manifest, model) = (detailed_manifest(&registry, &record).await?, record.pinned_reference());
+    manifest["inputs"] =
+        json!(ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
+    let mut observation = ObservationLog::for_model(registry.json_store(), model_name(&model))
+        .newest(super::monitor::MAX_PLOTTED_OBSERVATIONS)
+        .await?;
+    observation.retain(|observation| observation.model == model);
+    write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observation).as_bytes())
+        .map_err(|e| {
+            CommandError::new(
+                ExitReason::Failed,
+                format!("failed to write {}: {e}; choose another file with `--out`", args.out.display()),
+            )
+        })?;
     print(&format!("wrote the model card of {model} to {}", args.out.display()))
 }
 
 /// Returns the model's manifest, extended with its training profile, aliases, alias history and parent models.
-async fn described(registry: &Registry, record: &Record) -> Result<Value, Failure> {
+async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Result<Value, CommandError> {
     let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
         let mut profile: TrainingProfile = registry.documents().get(document).await?;
@@ -74,14 +84,19 @@ async fn described(registry: &Registry, record: &Record) -> Result<Value, Failur
         manifest["profile"] = json!(profile);
     }
     let mut parents: Vec<Value> =
-        record.warm_start.iter().map(|parent| json!({"model": parent.pinned(), "how": "continues"})).collect();
+        record.warm_start.iter().map(|parent| json!({"model": parent.pinned_reference(), "how": "continues"})).collect();
     if let (Some(name), Some(version)) = (&record.name, record.version) {
-        manifest["aliases"] =
-            registry.aliases(name).await?.into_iter().filter(|(_, own)| *own == version).map(|(alias, _)| alias).collect();
+        manifest["aliases"] = registry
+            .aliases(name)
+            .await?
+            .into_iter()
+            .filter(|(_, aliased)| *aliased == version)
+            .map(|(alias, _)| alias)
+            .collect();
         let mut changes = registry.history(name).await?;
         changes.retain(|change| change.version == version || change.before == Some(version));
-        let taken = changes.iter().filter(|change| change.version == version && !change.reason.rollback);
-        parents.extend(taken.filter_map(|change| {
+        let promotions = changes.iter().filter(|change| change.version == version && !change.reason.rollback);
+        parents.extend(promotions.filter_map(|change| {
             Some(json!({"model": format!("{name}@{}", change.before?), "how": "replaces", "alias": change.alias}))
         }));
         manifest["history"] = json!(changes);
@@ -91,32 +106,36 @@ async fn described(registry: &Registry, record: &Record) -> Result<Value, Failur
 }
 
 /// Exports a model as ONNX or in Sheaf's portable format. The file is written atomically.
-pub async fn export(args: ExportArgs) -> Result<Exit, Failure> {
-    let store = setup::store(&args.store)?;
-    let stores = setup::stores(setup::store_options(&store, &[])?)?;
-    let record = Registry::new(stores.clone(), &store).resolve(&args.model).await?;
-    let documents = Documents::new(stores, &store);
+pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
+    let store = setup::store_location(&args.store)?;
+    let stores = setup::open_stores(setup::store_options(&store, &[])?)?;
+    let record = ModelRegistry::new(stores.clone(), &store).resolve(&args.model).await?;
+    let documents = DocumentStore::new(stores, &store);
     let bytes = match args.format.as_str() {
         "sheaf" => portable::pack(&record, &documents).await?,
         _ => {
-            let artifact = Artifact::load(&documents, &record.artifact, &record.sha256).await?;
-            onnx::export(&artifact).map_err(Fault::from)?
+            let artifact = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
+            onnx::export(&artifact).map_err(ExecutionError::from)?
         }
     };
-    write_whole(&args.out, &bytes)
-        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}; choose another file with `--out`", args.out.display())))?;
+    write_atomically(&args.out, &bytes).map_err(|e| {
+        CommandError::new(
+            ExitReason::Failed,
+            format!("failed to write {}: {e}; choose another file with `--out`", args.out.display()),
+        )
+    })?;
     let (file, size) = (args.out.display().to_string(), bytes.len());
     match args.output {
-        Format::Json => print_json(&json!({
+        OutputFormat::Json => print_json(&json!({
             "model": args.model, "name": record.name, "version": record.version, "sha256": record.sha256,
             "format": args.format, "file": file, "bytes": size,
         })),
-        Format::Table => print(&format!("wrote {} as {} to {file} ({size} bytes)", args.model, args.format)),
+        OutputFormat::Table => print(&format!("wrote {} as {} to {file} ({size} bytes)", args.model, args.format)),
     }
 }
 
 /// Writes a file atomically, by renaming a temporary file in the same directory.
-fn write_whole(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
+fn write_atomically(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
     let mut file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder)?;
@@ -127,8 +146,8 @@ fn write_whole(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 /// Returns a model record as JSON, with its metrics, row counts, algorithm and parameters at the top level.
-fn manifest(record: &Record) -> Result<Value, Failure> {
-    let mut value = serde_json::to_value(record).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
+fn manifest(record: &ModelRecord) -> Result<Value, CommandError> {
+    let mut value = serde_json::to_value(record).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
     let result = &record.result;
     value["metrics"] = json!(result.metrics);
     value["rows"] = json!(result.rows);

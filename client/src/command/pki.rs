@@ -7,17 +7,17 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use sheaf_records::exit::Exit;
-use sheaf_runtime::auth::Role;
-use sheaf_runtime::pki::{Authority, CA_CERTIFICATE, CA_KEY, Order, PkiError, write_new, write_over};
-use sheaf_runtime::tls::{Leaf, TlsError, fingerprint, read_certificates};
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::auth::PeerRole;
+use sheaf_runtime::pki::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, PkiError, write_atomically, write_new};
+use sheaf_runtime::tls::{CertificateInfo, TlsError, fingerprint, read_certificates};
 
-use crate::cli::Format;
-use crate::cli::pki::{AuthorityArgs, InitArgs, IssueArgs, PkiCommand, ShowArgs, TokenArgs};
-use crate::failure::Failure;
+use crate::cli::OutputFormat;
+use crate::cli::pki::{AuthorityArgs, IssueArgs, PkiCommand, PkiInitArgs, PkiShowArgs, TokenArgs};
+use crate::failure::CommandError;
 
 /// Runs a `sheaf pki` subcommand.
-pub fn pki(command: PkiCommand) -> Result<Exit, Failure> {
+pub fn pki(command: PkiCommand) -> Result<ExitReason, CommandError> {
     match command {
         PkiCommand::Init(args) => init(&args),
         PkiCommand::Issue(args) => issue(&args),
@@ -26,99 +26,109 @@ pub fn pki(command: PkiCommand) -> Result<Exit, Failure> {
     }
 }
 
-fn init(args: &InitArgs) -> Result<Exit, Failure> {
+fn init(args: &PkiInitArgs) -> Result<ExitReason, CommandError> {
     let dir = &args.authority.pki;
-    let authority = Authority::init(dir, &args.name, days(args.days))?;
+    let authority = CertificateAuthority::init(dir, &args.name, days(args.days))?;
     println!("created certificate authority `{}` in {}, valid for {} days", args.name, dir.display(), args.days);
     println!("  {CA_CERTIFICATE}  public certificate, fingerprint: {}", authority.fingerprint());
     println!("  {CA_KEY}  private key: it can grant anyone access, so give it only to coordinators started with --pki");
-    Ok(Exit::Done)
+    Ok(ExitReason::Done)
 }
 
-fn issue(args: &IssueArgs) -> Result<Exit, Failure> {
-    let authority = open(&args.authority)?;
-    let order = Order { role: args.role, name: args.name.clone(), hosts: args.host.clone(), life: days(args.days) };
-    let issued = authority.issue(&order)?;
+fn issue(args: &IssueArgs) -> Result<ExitReason, CommandError> {
+    let authority = open_authority(&args.authority)?;
+    let request =
+        CertificateSpec { role: args.role, name: args.name.clone(), hosts: args.host.clone(), lifetime: days(args.days) };
+    let issued = authority.issue(&request)?;
     let out = &args.out;
-    std::fs::create_dir_all(out).map_err(|e| Failure::usage(format!("failed to create the directory {}: {e}", out.display())))?;
+    std::fs::create_dir_all(out)
+        .map_err(|e| CommandError::usage(format!("failed to create the directory {}: {e}", out.display())))?;
     let (certificate, key, ca) =
         (out.join(format!("{}.pem", args.name)), out.join(format!("{}.key", args.name)), out.join(CA_CERTIFICATE));
     if certificate == ca || key.file_name() == Some(CA_KEY.as_ref()) {
-        return Err(Failure::usage("the name `ca` is reserved for the certificate authority; choose another --name"));
+        return Err(CommandError::usage("the name `ca` is reserved for the certificate authority; choose another --name"));
     }
     if !args.replace
-        && let Some(there) = [&certificate, &key].into_iter().find(|path| path.exists())
+        && let Some(existing) = [&certificate, &key].into_iter().find(|path| path.exists())
     {
-        return Err(Failure::usage(format!("{} already exists; use --replace to overwrite it", there.display())));
+        return Err(CommandError::usage(format!("{} already exists; use --replace to overwrite it", existing.display())));
     }
-    place_authority(&ca, authority.pem())?;
-    write_over(&key, 0o600, &issued.key)?;
-    write_over(&certificate, 0o644, &issued.certificate)?;
+    write_ca_certificate(&ca, authority.pem())?;
+    write_atomically(&key, 0o600, &issued.key)?;
+    write_atomically(&certificate, 0o644, &issued.certificate)?;
     println!("{} {} {}", certificate.display(), key.display(), ca.display());
-    println!("issued a certificate for `{}` with the role {}, valid for {} days; pass these files as --tls-cert, --tls-key and --tls-ca", args.name, args.role, args.days);
-    Ok(Exit::Done)
+    println!(
+        "issued a certificate for `{}` with the role {}, valid for {} days; pass these files as --tls-cert, --tls-key and \
+         --tls-ca",
+        args.name, args.role, args.days
+    );
+    Ok(ExitReason::Done)
 }
 
 /// Writes the CA certificate to `path`. Fails if the file exists and belongs to another CA.
-fn place_authority(path: &Path, pem: &str) -> Result<(), Failure> {
+fn write_ca_certificate(path: &Path, pem: &str) -> Result<(), CommandError> {
     match write_new(path, 0o644, pem) {
         Err(PkiError::Exists { .. }) => {
-            let there = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("failed to read {}: {e}", path.display())))?;
-            if there.contains(pem) {
+            let existing = std::fs::read_to_string(path)
+                .map_err(|e| CommandError::usage(format!("failed to read {}: {e}", path.display())))?;
+            if existing.contains(pem) {
                 return Ok(());
             }
-            Err(Failure::usage(format!("{} belongs to another certificate authority; choose another directory with --out", path.display())))
+            Err(CommandError::usage(format!(
+                "{} belongs to another certificate authority; choose another directory with --out",
+                path.display()
+            )))
         }
         other => Ok(other?),
     }
 }
 
-fn token(args: &TokenArgs) -> Result<Exit, Failure> {
-    let token = open(&args.authority)?.token(args.role, args.ttl)?;
+fn token(args: &TokenArgs) -> Result<ExitReason, CommandError> {
+    let token = open_authority(&args.authority)?.token(args.role, args.ttl)?;
     println!("{}", token.expose());
     eprintln!(
         "this token admits one {} within {} s; anyone who has it can join, so keep it secret",
         args.role,
         args.ttl.as_secs()
     );
-    Ok(Exit::Done)
+    Ok(ExitReason::Done)
 }
 
-fn show(args: &ShowArgs) -> Result<Exit, Failure> {
+fn show(args: &PkiShowArgs) -> Result<ExitReason, CommandError> {
     let mut all = Vec::new();
     for path in &args.files {
         for certificate in read_certificates(path)? {
             let content = |reason| TlsError::Content { what: "certificate", path: path.clone(), reason };
-            let leaf = Leaf::read(&certificate).map_err(content)?;
+            let leaf = CertificateInfo::read(&certificate).map_err(content)?;
             all.push((path, leaf, fingerprint(&certificate)));
         }
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64);
     match args.output {
-        Format::Json => {
-            let all: Vec<Value> = all.iter().map(|(path, leaf, print)| described(path, leaf, print)).collect();
+        OutputFormat::Json => {
+            let all: Vec<Value> = all.iter().map(|(path, leaf, print)| certificate_json(path, leaf, print)).collect();
             println!("{}", json!({ "certificates": all }));
         }
-        Format::Table => all.iter().for_each(|(path, leaf, print)| print_one(path, leaf, print, now)),
+        OutputFormat::Table => all.iter().for_each(|(path, leaf, print)| print_certificate(path, leaf, print, now)),
     }
-    Ok(Exit::Done)
+    Ok(ExitReason::Done)
 }
 
-fn described(path: &Path, leaf: &Leaf, fingerprint: &str) -> Value {
+fn certificate_json(path: &Path, leaf: &CertificateInfo, fingerprint: &str) -> Value {
     json!({
         "file": path.display().to_string(),
         "name": leaf.name,
-        "role": leaf.role.map(Role::name),
+        "role": leaf.role.map(PeerRole::name),
         "hosts": leaf.hosts,
-        "not_before": moment(leaf.not_before),
-        "not_after": moment(leaf.not_after),
+        "not_before": format_timestamp(leaf.not_before),
+        "not_after": format_timestamp(leaf.not_after),
         "serial": leaf.serial,
         "sha256": fingerprint,
     })
 }
 
-fn print_one(path: &Path, leaf: &Leaf, fingerprint: &str, now: i64) {
-    let role = leaf.role.map_or("none (a CA, or not issued by Sheaf)", Role::name);
+fn print_certificate(path: &Path, leaf: &CertificateInfo, fingerprint: &str, now: i64) {
+    let role = leaf.role.map_or("none (a CA, or not issued by Sheaf)", PeerRole::name);
     let state = match (now < leaf.not_before, leaf.not_after - now) {
         (true, _) => "not valid yet".to_owned(),
         (false, left) if left < 0 => "EXPIRED".to_owned(),
@@ -131,22 +141,25 @@ fn print_one(path: &Path, leaf: &Leaf, fingerprint: &str, now: i64) {
     if !leaf.hosts.is_empty() {
         println!("  hosts    {}", leaf.hosts.join(", "));
     }
-    println!("  valid    {} to {} ({state})", moment(leaf.not_before), moment(leaf.not_after));
+    println!("  valid    {} to {} ({state})", format_timestamp(leaf.not_before), format_timestamp(leaf.not_after));
     println!("  serial   {}", leaf.serial);
     println!("  sha256   {fingerprint}");
 }
 
-fn moment(seconds: i64) -> String {
+fn format_timestamp(seconds: i64) -> String {
     chrono::DateTime::from_timestamp(seconds, 0)
         .map_or_else(|| seconds.to_string(), |t| t.format("%Y-%m-%dT%H:%M:%SZ").to_string())
 }
 
-fn open(args: &AuthorityArgs) -> Result<Authority, Failure> {
+fn open_authority(args: &AuthorityArgs) -> Result<CertificateAuthority, CommandError> {
     let missing = !args.pki.join(CA_CERTIFICATE).exists();
-    Authority::open(&args.pki).map_err(|error| match missing {
-        true => Failure::new(
-            Exit::NotFound,
-            format!("no certificate authority found in {}; create one with `sheaf pki init`, or specify --pki DIR", args.pki.display()),
+    CertificateAuthority::open(&args.pki).map_err(|error| match missing {
+        true => CommandError::new(
+            ExitReason::NotFound,
+            format!(
+                "no certificate authority found in {}; create one with `sheaf pki init`, or specify --pki DIR",
+                args.pki.display()
+            ),
         ),
         false => error.into(),
     })

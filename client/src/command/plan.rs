@@ -1,53 +1,53 @@
 //! Dry run: `sheaf plan` validates a job and shows its plan without running it.
 
-use sheaf_coordinator::validate::{Plan, Sources, plan_job};
-use sheaf_records::documents::Documents;
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::{Fault, Kind};
-use sheaf_records::order::pin_now;
-use sheaf_records::registry::Registry;
+use sheaf_coordinator::validate::{ValidatedJobPlan, ValidationSources, plan_job};
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::pin_now;
+use sheaf_records::registry::ModelRegistry;
 
 use super::{print, print_json, setup};
-use crate::cli::{Format, PlanArgs};
-use crate::failure::Failure;
+use crate::cli::{OutputFormat, PlanArgs};
+use crate::failure::CommandError;
 use crate::render::escape::escape_message;
-use crate::render::{Align, Look, format, table};
+use crate::render::{ColumnAlign, OutputStyle, format, table};
 
 /// Plans a job file.
-pub async fn plan(args: PlanArgs) -> Result<Exit, Failure> {
-    let loaded = setup::load(&args.file)?;
-    let store = setup::store(&args.store)?;
+pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
+    let loaded = setup::load_job_file(&args.file)?;
+    let store = setup::store_location(&args.store)?;
     let mut roots = args.roots.allow_root.clone();
     roots.push(loaded.folder.clone());
-    let stores = setup::stores(setup::store_options(&store, &roots)?)?;
+    let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
     let now_ns = setup::now_ns();
     let mut job = loaded.file.job.clone();
     pin_now(&mut job, now_ns);
-    let (registry, documents) = (Registry::new(stores.clone(), &store), Documents::new(stores.clone(), &store));
-    let sources = Sources { stores: &stores, registry: &registry, documents: &documents };
-    let plan = plan_job(&sources, &job, now_ns).await.map_err(|fault| refused(&loaded, fault))?;
+    let (registry, documents) = (ModelRegistry::new(stores.clone(), &store), DocumentStore::new(stores.clone(), &store));
+    let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
+    let plan = plan_job(&sources, &job, now_ns).await.map_err(|fault| planning_failure(&loaded, fault))?;
     let history = job.tables.iter().find(|table| !table.made.is_empty()).and_then(|table| table.sql.as_deref());
     let history = history.map(sheaf_job::history::without_spec);
     match args.output {
-        Format::Json => {
-            let mut all = serde_json::to_value(&plan).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
+        OutputFormat::Json => {
+            let mut all = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
             if let Some(sql) = history {
                 all["history"] = sql.into();
             }
             print_json(&all)
         }
-        Format::Table => print(&escape_message(&text(&plan, history, args.sql, &Look::stdout()))),
+        OutputFormat::Table => print(&escape_message(&render_plan(&plan, history, args.sql, &OutputStyle::stdout()))),
     }
 }
 
 /// Reports a planning error. Unless it is internal, the exit code is that of an invalid job, as for `sheaf submit`.
-fn refused(loaded: &setup::Loaded, fault: Fault) -> Failure {
-    let internal = fault.kind == Kind::Internal;
+fn planning_failure(loaded: &setup::LoadedJobFile, fault: ExecutionError) -> CommandError {
+    let internal = fault.kind == ExecutionErrorKind::Internal;
     let failure = loaded.show(fault);
-    if internal { failure } else { Failure { exit: Exit::Usage, ..failure } }
+    if internal { failure } else { CommandError { exit: ExitReason::Usage, ..failure } }
 }
 
-fn text(plan: &Plan, history: Option<&str>, with_sql: bool, look: &Look) -> String {
+fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, look: &OutputStyle) -> String {
     let columns: Vec<Vec<String>> = plan
         .columns
         .iter()
@@ -55,8 +55,13 @@ fn text(plan: &Plan, history: Option<&str>, with_sql: bool, look: &Look) -> Stri
             vec![c.name.clone(), c.data_type.clone(), c.role.clone(), if c.used { "yes" } else { "no" }.to_owned(), c.why.clone()]
         })
         .collect();
-    let heads =
-        [("column", Align::Left), ("type", Align::Left), ("role", Align::Left), ("used", Align::Left), ("reason", Align::Left)];
+    let heads = [
+        ("column", ColumnAlign::Left),
+        ("type", ColumnAlign::Left),
+        ("role", ColumnAlign::Left),
+        ("used", ColumnAlign::Left),
+        ("reason", ColumnAlign::Left),
+    ];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(look, &heads, &columns), plan.phases.join("\n  "));
     if let Some(sql) = history {
         out.push_str("\nPoint-in-time features (`history`), as SQL\n");

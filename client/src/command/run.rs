@@ -3,89 +3,89 @@
 use std::path::Path;
 use std::time::Duration;
 
-use sheaf_dataflow::stores::StoreOptions;
 use sheaf_job::JobError;
 use sheaf_proto::v1;
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::JobRequest;
 use sheaf_records::job_result::JobResult;
-use sheaf_records::observation::Observation;
-use sheaf_records::order::Order;
+use sheaf_records::observation::MonitoringObservation;
+use sheaf_storage::stores::StoreOptions;
 
-use super::{print_result, setup};
+use super::{print_job_result, setup};
 use crate::cli::RunArgs;
-use crate::embedded::{Client, Embedded, EmbeddedOptions};
-use crate::failure::Failure;
-use crate::render::Progress;
+use crate::embedded::{EmbeddedCluster, EmbeddedOptions, JobClient};
+use crate::failure::CommandError;
+use crate::render::ProgressReporter;
 use crate::report;
-use crate::watch::{CANCEL_GRACE, Ended, interrupted, watch};
+use crate::watch::{CANCEL_GRACE, WatchOutcome, interrupted, watch};
 
 /// Polling interval while waiting for workers to join.
-const LOOK: Duration = Duration::from_millis(10);
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a job file.
-pub async fn run(args: RunArgs) -> Result<Exit, Failure> {
-    let loaded = setup::load(&args.file)?;
+pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
+    let loaded = setup::load_job_file(&args.file)?;
     let (workers, local) = (args.embedded.workers, &args.embedded.local);
-    let store = setup::store(&local.store)?;
+    let store = setup::store_location(&local.store)?;
     let mut roots = args.roots.allow_root.clone();
     roots.push(loaded.folder.clone());
     let stores: StoreOptions = setup::store_options(&store, &roots)?;
-    let progress = if local.quiet { Progress::quiet() } else { Progress::stderr() };
-    let options = setup::embedded(&local.cluster, workers, store, stores);
-    let order = Order::Run { job: loaded.file.job.clone() };
-    let done = execute(options, &order, args.deadline, &progress).await?;
+    let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+    let options = setup::embedded_options(&local.cluster, workers, store, stores);
+    let request = JobRequest::Run { job: loaded.file.job.clone() };
+    let done = run_on_embedded_cluster(options, &request, args.deadline, &progress).await?;
     match done {
-        Done::Refused(errors) => Err(loaded.show_errors(&errors, Exit::Usage)),
-        Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; the job was cancelled")),
-        Done::Ended(ended) => {
+        RunOutcome::Rejected(errors) => Err(loaded.show_errors(&errors, ExitReason::Usage)),
+        RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; the job was cancelled")),
+        RunOutcome::Ended(ended) => {
             if let Some(result) = &ended.result {
                 if let Some(file) = &args.report {
                     write_report(file, result, &[])?;
                 }
-                print_result(local.output, result)?;
+                print_job_result(local.output, result)?;
             }
-            finish(ended, |error| loaded.show_errors(&[error], Exit::Usage))
+            job_exit(ended, |error| loaded.show_errors(&[error], ExitReason::Usage))
         }
     }
 }
 
 /// Writes a job result as an HTML report.
-pub fn write_report(file: &Path, result: &JobResult, observations: &[Observation]) -> Result<(), Failure> {
-    std::fs::write(file, report::page(result, observations))
-        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write the report to {}: {e}", file.display())))
+pub fn write_report(file: &Path, result: &JobResult, observations: &[MonitoringObservation]) -> Result<(), CommandError> {
+    std::fs::write(file, report::render_report(result, observations))
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write the report to {}: {e}", file.display())))
 }
 
 /// Outcome of a job request on an embedded cluster.
-pub enum Done {
+pub enum RunOutcome {
     /// The job failed validation.
-    Refused(Vec<JobError>),
+    Rejected(Vec<JobError>),
     /// The user pressed Ctrl-C.
     Interrupted,
     /// The job ran to its end, successfully or not.
-    Ended(Ended),
+    Ended(WatchOutcome),
 }
 
 /// Runs a job request on a new embedded cluster. The cluster's processes are stopped on every path, including errors.
-pub async fn execute(
+pub async fn run_on_embedded_cluster(
     options: EmbeddedOptions,
-    order: &Order,
+    order: &JobRequest,
     deadline: Option<Duration>,
-    progress: &Progress,
-) -> Result<Done, Failure> {
+    progress: &ProgressReporter,
+) -> Result<RunOutcome, CommandError> {
     // Without speculative execution, every worker gets a full share from the first step, so wait for all of them.
     // Otherwise late workers join the running job.
     let wanted = if options.speculation { 0 } else { options.workers as usize };
-    let mut cluster = Embedded::start(options).await?;
+    let mut cluster = EmbeddedCluster::start(options).await?;
     let mut client = cluster.client().await?;
-    let through = async {
+    let run_job = async {
         wait_for_workers(&mut client, wanted).await?;
         submit_and_watch(&mut client, order, deadline, progress).await
     };
     let result = tokio::select! {
         biased;
-        result = through => result,
-        () = interrupted() => cancel(&mut cluster).await,
-        why = cluster.given_up() => Err(Failure::new(Exit::Failed, why)),
+        result = run_job => result,
+        () = interrupted() => cancel_all_jobs(&mut cluster).await,
+        why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
     };
     let stopped = cluster.stop().await;
     let done = result?;
@@ -94,61 +94,62 @@ pub async fn execute(
 }
 
 /// Waits until `wanted` workers have joined.
-async fn wait_for_workers(client: &mut Client, wanted: usize) -> Result<(), Failure> {
+async fn wait_for_workers(client: &mut JobClient, wanted: usize) -> Result<(), CommandError> {
     while wanted > 0 && client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner().workers.len() < wanted {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(JOIN_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 async fn submit_and_watch(
-    client: &mut Client,
-    order: &Order,
+    client: &mut JobClient,
+    order: &JobRequest,
     deadline: Option<Duration>,
-    progress: &Progress,
-) -> Result<Done, Failure> {
-    let order = serde_json::to_string(order).map_err(|e| Failure::new(Exit::Failed, format!("failed to serialize the job request: {e}")))?;
+    progress: &ProgressReporter,
+) -> Result<RunOutcome, CommandError> {
+    let order = serde_json::to_string(order)
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
     let deadline_ms = deadline.map_or(0, |d| d.as_millis() as u64);
     let request =
         v1::SubmitJobRequest { idempotency_key: String::new(), order, priority: 0, namespace: "default".into(), deadline_ms };
     let accepted = client.submit_job(request).await?.into_inner();
     if !accepted.errors.is_empty() {
-        return Ok(Done::Refused(accepted.errors.into_iter().map(domain_error).collect()));
+        return Ok(RunOutcome::Rejected(accepted.errors.into_iter().map(job_error_from_proto).collect()));
     }
-    Ok(Done::Ended(watch(client, &accepted.job, progress).await?))
+    Ok(RunOutcome::Ended(watch(client, &accepted.job, progress).await?))
 }
 
 /// Cancels all jobs after Ctrl-C. If a job succeeded in the meantime, returns its result instead.
-async fn cancel(cluster: &mut Embedded) -> Result<Done, Failure> {
+async fn cancel_all_jobs(cluster: &mut EmbeddedCluster) -> Result<RunOutcome, CommandError> {
     let mut client = cluster.client().await?;
     let jobs = client.list_jobs(v1::ListJobsRequest::default()).await?.into_inner().jobs;
     for job in jobs {
         // Cancelling fails if the job has just ended. Its outcome is fetched below.
         let _ = client.cancel_job(v1::CancelJobRequest { job: job.job.clone() }).await;
         // A job that does not stop within the grace period is stopped with the cluster.
-        let ended = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &Progress::quiet())).await;
+        let ended = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &ProgressReporter::quiet())).await;
         if let Ok(Ok(ended)) = ended
-            && ended.exit == Exit::Done
+            && ended.exit == ExitReason::Done
         {
-            return Ok(Done::Ended(ended));
+            return Ok(RunOutcome::Ended(ended));
         }
     }
-    Ok(Done::Interrupted)
+    Ok(RunOutcome::Interrupted)
 }
 
 /// Converts a job's outcome to an exit code or an error. `show` reports errors that have a location in the job file.
-pub fn finish(ended: Ended, show: impl FnOnce(JobError) -> Failure) -> Result<Exit, Failure> {
-    if ended.exit == Exit::Done {
-        return Ok(Exit::Done);
+pub fn job_exit(ended: WatchOutcome, show: impl FnOnce(JobError) -> CommandError) -> Result<ExitReason, CommandError> {
+    if ended.exit == ExitReason::Done {
+        return Ok(ExitReason::Done);
     }
     match ended.error {
-        Some(error) => Err(Failure { exit: ended.exit, ..show(domain_error(error)) }),
-        None => Err(Failure::new(ended.exit, ended.message)),
+        Some(error) => Err(CommandError { exit: ended.exit, ..show(job_error_from_proto(error)) }),
+        None => Err(CommandError::new(ended.exit, ended.message)),
     }
 }
 
 /// Converts a job error from its protobuf form.
-pub fn domain_error(error: v1::JobError) -> JobError {
+pub fn job_error_from_proto(error: v1::JobError) -> JobError {
     let hint = (!error.hint.is_empty()).then_some(error.hint);
     JobError { hint, ..JobError::at(error.path, error.message) }
 }

@@ -1,16 +1,16 @@
 //! Model serving: `sheaf serve` runs the HTTP prediction server in the foreground until it receives a shutdown signal.
 
-use sheaf_records::exit::Exit;
-use sheaf_runtime::shutdown::{Asked, Shutdown};
-use sheaf_serve::{ServeOptions, Server};
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
+use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::coordinator::write_address;
-use super::{models, print, wait_on};
-use crate::cli::{ServeArgs, Switch};
-use crate::failure::Failure;
+use super::{block_on_with_threads, models, print};
+use crate::cli::{OnOff, ServeArgs};
+use crate::failure::CommandError;
 
 /// Runs until SIGTERM or Ctrl-C.
-pub fn serve(args: ServeArgs) -> Result<Exit, Failure> {
+pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
     let options = ServeOptions {
         models: args.models,
         listen: args.listen,
@@ -19,25 +19,26 @@ pub fn serve(args: ServeArgs) -> Result<Exit, Failure> {
         max_body_bytes: args.max_body as usize,
         max_rate: args.max_rate,
         threads: args.threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from),
-        follow_every: args.follow_every,
-        monitor: args.monitor.map(Switch::is_on),
+        reload_interval: args.follow_every,
+        monitor: args.monitor.map(OnOff::is_on),
         monitor_every: args.monitor_every,
         alerts: args.alerts.webhook()?,
     };
-    wait_on(options.threads, async {
-        let (registry, scheme) = (models::registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
+    block_on_with_threads(options.threads, async {
+        let (registry, scheme) = (models::open_registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
         for model in &options.models {
             // Resolve each model first, so that a missing one gives the "not found" exit code.
             registry.resolve(model).await?;
         }
-        let server = Server::start(registry, options).await?;
-        let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("failed to install signal handlers: {e}")))?;
-        print(&format!("{}\nlistening on {scheme}://{}", server.described().join("\n"), server.address))?;
+        let server = ModelServer::start(registry, options).await?;
+        let mut shutdown = ShutdownSignal::listen()
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to install signal handlers: {e}")))?;
+        print(&format!("{}\nlistening on {scheme}://{}", server.describe_models().join("\n"), server.address))?;
         write_address(args.address_file.as_deref(), Some(server.address))?;
-        let mut again = shutdown.clone();
+        let mut forced_shutdown = shutdown.clone();
         tokio::select! {
-            () = server.run(async { shutdown.asked(Asked::ToLeave).await; }) => Ok(Exit::Done),
-            _ = again.asked(Asked::ToStop) => Ok(Exit::Interrupted),
+            () = server.run(async { shutdown.wait_for(ShutdownRequest::Graceful).await; }) => Ok(ExitReason::Done),
+            _ = forced_shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
         }
     })
 }

@@ -4,25 +4,26 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use sheaf_dataflow::stores::{Remote, StoreOptions, Stores, is_remote};
 use sheaf_job::JobError;
-use sheaf_job::file::{self, Diagnostic, JobFile, Overrides, Source};
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
+use sheaf_job::file::{self, JobDiagnostic, JobFile, JobOverrides, JobSource};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_remote};
 
-use crate::cli::{ClusterArgs, FileArgs, StoreArgs};
+use crate::cli::{ClusterArgs, JobFileArgs, StoreArgs};
 use crate::embedded::EmbeddedOptions;
-use crate::failure::{Failure, exit_of};
+use crate::failure::{CommandError, exit_code_for_kind};
 use crate::machine_memory::default_worker_memory;
 use crate::render::escape::escape_message;
 
 /// Hint for a local command that accesses a location that is not allowed.
-const HERE: &str = "allow its directory or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; credentials beyond the cloud provider's standard configuration go in SHEAF_STORES";
+const ALLOW_ROOT_HINT: &str = "allow its directory or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; credentials beyond the cloud \
+     provider's standard configuration go in SHEAF_STORES";
 
 /// A job file that has been read and validated.
-pub struct Loaded {
+pub struct LoadedJobFile {
     /// The source text.
-    pub source: Source,
+    pub source: JobSource,
     /// The parsed job, with source locations.
     pub file: JobFile,
     /// The directory that contains the file.
@@ -32,16 +33,17 @@ pub struct Loaded {
 }
 
 /// Reads and validates a job file. All errors are printed together.
-pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
+pub fn load_job_file(args: &JobFileArgs) -> Result<LoadedJobFile, CommandError> {
     let name = args.file.display().to_string();
     let bytes = std::fs::read(&args.file).map_err(|e| {
-        let exit = if e.kind() == std::io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
-        Failure::new(exit, format!("failed to read job file {name}: {e}"))
+        let exit = if e.kind() == std::io::ErrorKind::NotFound { ExitReason::NotFound } else { ExitReason::Usage };
+        CommandError::new(exit, format!("failed to read job file {name}: {e}"))
     })?;
-    let folder = folder_of(&args.file)?;
-    let source = Source::from_bytes(name.clone(), &bytes).map_err(|d| Failure::usage(format!("{name}: {}", d.message)))?;
+    let folder = parent_directory(&args.file)?;
+    let source =
+        JobSource::from_bytes(name.clone(), &bytes).map_err(|d| CommandError::usage(format!("{name}: {}", d.message)))?;
     let (read, env) = std::sync::mpsc::channel();
-    let overrides = Overrides {
+    let overrides = JobOverrides {
         set: args.set.clone(),
         tables: absolute_tables(&args.table)?,
         now_ns: now_ns(),
@@ -53,52 +55,52 @@ pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
             for note in &file.notes {
                 eprintln!("note: {name}:{}:{}: {}", note.line, note.column, escape_message(&note.message));
             }
-            Ok(Loaded { source, file, folder, env: env.try_iter().collect() })
+            Ok(LoadedJobFile { source, file, folder, env: env.try_iter().collect() })
         }
-        Err(diagnostics) => Err(shown(&source, &diagnostics)),
+        Err(diagnostics) => Err(print_diagnostics(&source, &diagnostics)),
     }
 }
 
-impl Loaded {
+impl LoadedJobFile {
     /// Prints the job errors in `fault` with their locations in the file, and returns the command's error.
-    pub fn show(&self, fault: Fault) -> Failure {
+    pub fn show(&self, fault: ExecutionError) -> CommandError {
         if fault.errors.is_empty() {
             return fault.into();
         }
-        self.show_errors(&fault.errors, exit_of(fault.kind))
+        self.show_errors(&fault.errors, exit_code_for_kind(fault.kind))
     }
 
     /// Prints job errors with their locations in the file, and returns an error with the exit code `exit`.
-    pub fn show_errors(&self, errors: &[JobError], exit: Exit) -> Failure {
-        let diagnostics: Vec<Diagnostic> = errors.iter().map(|e| self.file.diagnose(e)).collect();
-        Failure { exit, ..shown(&self.source, &diagnostics) }
+    pub fn show_errors(&self, errors: &[JobError], exit: ExitReason) -> CommandError {
+        let diagnostics: Vec<JobDiagnostic> = errors.iter().map(|e| self.file.diagnose(e)).collect();
+        CommandError { exit, ..print_diagnostics(&self.source, &diagnostics) }
     }
 }
 
 /// Prints diagnostics to standard error. The returned error has no message, so nothing is printed twice.
-fn shown(source: &Source, diagnostics: &[Diagnostic]) -> Failure {
+fn print_diagnostics(source: &JobSource, diagnostics: &[JobDiagnostic]) -> CommandError {
     use std::io::IsTerminal as _;
     eprint!("{}", file::render(source, diagnostics, std::io::stderr().is_terminal()));
-    Failure::new(Exit::Usage, "")
+    CommandError::new(ExitReason::Usage, "")
 }
 
 /// Resolves `--table` paths against the current directory. URLs are unchanged.
-pub fn absolute_tables(tables: &[(String, String)]) -> Result<Vec<(String, String)>, Failure> {
-    tables.iter().map(|(name, path)| Ok((name.clone(), absolute(path)?))).collect()
+pub fn absolute_tables(tables: &[(String, String)]) -> Result<Vec<(String, String)>, CommandError> {
+    tables.iter().map(|(name, path)| Ok((name.clone(), absolute_location(path)?))).collect()
 }
 
 /// Resolves a path against the current directory. URLs are unchanged.
-pub fn absolute(path: &str) -> Result<String, Failure> {
+pub fn absolute_location(path: &str) -> Result<String, CommandError> {
     if path.contains("://") {
         return Ok(path.to_owned());
     }
-    let absolute = std::path::absolute(path).and_then(|path| upwards(&path));
-    Ok(absolute.map_err(|e| Failure::usage(format!("{path}: {e}")))?.to_string_lossy().into_owned())
+    let absolute = std::path::absolute(path).and_then(|path| resolve_parent_components(&path));
+    Ok(absolute.map_err(|e| CommandError::usage(format!("{path}: {e}")))?.to_string_lossy().into_owned())
 }
 
 /// Resolves each `..` as the operating system does, following symbolic links. The part after the last `..` need not
 /// exist.
-fn upwards(path: &Path) -> std::io::Result<PathBuf> {
+fn resolve_parent_components(path: &Path) -> std::io::Result<PathBuf> {
     path.components().try_fold(PathBuf::new(), |mut so_far, part| {
         if part == Component::ParentDir {
             so_far = std::fs::canonicalize(so_far)?;
@@ -111,8 +113,8 @@ fn upwards(path: &Path) -> std::io::Result<PathBuf> {
 }
 
 /// Returns the canonical path of the directory that contains `file`.
-pub fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
-    let absolute = std::fs::canonicalize(file).map_err(|e| Failure::usage(format!("{}: {e}", file.display())))?;
+pub fn parent_directory(file: &Path) -> Result<PathBuf, CommandError> {
+    let absolute = std::fs::canonicalize(file).map_err(|e| CommandError::usage(format!("{}: {e}", file.display())))?;
     Ok(absolute.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned))
 }
 
@@ -127,32 +129,32 @@ pub fn now_ms() -> u64 {
 }
 
 /// Returns the absolute location of the store, and creates it if it is a local directory.
-pub fn store(args: &StoreArgs) -> Result<String, Failure> {
-    let location = absolute(&args.store)?;
+pub fn store_location(args: &StoreArgs) -> Result<String, CommandError> {
+    let location = absolute_location(&args.store)?;
     if !is_remote(&location) {
         std::fs::create_dir_all(&location)
-            .map_err(|e| Failure::new(Exit::Failed, format!("failed to create the store {location}: {e}")))?;
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create the store {location}: {e}")))?;
     }
     Ok(location)
 }
 
 /// Returns options that allow access to the store and to `roots`, which are directories or object store URLs.
-pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Failure> {
-    let (named, mut local_roots): (Vec<PathBuf>, Vec<PathBuf>) =
+pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, CommandError> {
+    let (remote_roots, mut local_roots): (Vec<PathBuf>, Vec<PathBuf>) =
         roots.iter().cloned().partition(|root| is_remote(&root.to_string_lossy()));
-    let mut remotes = remotes()?;
-    for root in named {
+    let mut remotes = configured_remotes()?;
+    for root in remote_roots {
         allow_remote(&mut remotes, &root.to_string_lossy());
     }
     match is_remote(store) {
         true => allow_remote(&mut remotes, store),
         false => local_roots.push(PathBuf::from(store)),
     }
-    Ok(StoreOptions { local_roots, remotes, remedy: HERE.to_owned() })
+    Ok(StoreOptions { local_roots, remotes, remedy: ALLOW_ROOT_HINT.to_owned() })
 }
 
 /// Returns options that allow access to `roots` only, for commands that do not use a store.
-pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, Failure> {
+pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, CommandError> {
     let mut options = store_options("/", roots)?;
     options.local_roots.pop();
     Ok(options)
@@ -161,55 +163,56 @@ pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, Failure> {
 /// Returns options that allow access to the `--allow` locations, which are directories or object store prefixes.
 ///
 /// `hint` is shown when access is denied. It names the process that needs another `--allow`.
-pub fn allowed(locations: &[String], remedy: &str) -> Result<StoreOptions, Failure> {
-    let mut remotes = remotes()?;
+pub fn allow_options(locations: &[String], hint: &str) -> Result<StoreOptions, CommandError> {
+    let mut remotes = configured_remotes()?;
     let mut local_roots = Vec::new();
     for location in locations {
         if is_remote(location) {
             allow_remote(&mut remotes, location);
             continue;
         }
-        let folder = PathBuf::from(absolute(location)?);
+        let folder = PathBuf::from(absolute_location(location)?);
         if !folder.is_dir() {
-            let exit = if folder.exists() { Exit::Usage } else { Exit::NotFound };
-            return Err(Failure::new(exit, format!("--allow {location}: no such directory")));
+            let exit = if folder.exists() { ExitReason::Usage } else { ExitReason::NotFound };
+            return Err(CommandError::new(exit, format!("--allow {location}: no such directory")));
         }
         local_roots.push(folder);
     }
-    Ok(StoreOptions { local_roots, remotes, remedy: remedy.to_owned() })
+    Ok(StoreOptions { local_roots, remotes, remedy: hint.to_owned() })
 }
 
 /// Allows an object store prefix. It uses the credentials configured for the same bucket if there are any, and
 /// otherwise those from the environment.
-fn allow_remote(remotes: &mut Vec<Remote>, prefix: &str) {
-    if !remotes.iter().any(|known| known.covers(prefix)) {
-        let beside = remotes.iter().find(|known| known.is_beside(prefix)).map(|known| known.access.clone());
-        let own = Remote::of_environment(prefix);
-        remotes.push(Remote { access: beside.unwrap_or(own.access), ..own });
+fn allow_remote(remotes: &mut Vec<RemoteStoreConfig>, prefix: &str) {
+    if !remotes.iter().any(|remote| remote.covers(prefix)) {
+        let same_bucket = remotes.iter().find(|remote| remote.is_in_same_bucket(prefix)).map(|remote| remote.access.clone());
+        let from_environment = RemoteStoreConfig::from_environment(prefix);
+        remotes.push(RemoteStoreConfig { access: same_bucket.unwrap_or(from_environment.access), ..from_environment });
     }
 }
 
 /// Environment variables that list object store prefixes with their credentials. `SHEAF_S3` is the legacy name.
-const ACCESS: [&str; 2] = ["SHEAF_STORES", "SHEAF_S3"];
+const STORE_VARIABLES: [&str; 2] = ["SHEAF_STORES", "SHEAF_S3"];
 
-fn remotes() -> Result<Vec<Remote>, Failure> {
+fn configured_remotes() -> Result<Vec<RemoteStoreConfig>, CommandError> {
     let mut all = Vec::new();
-    for name in ACCESS {
+    for name in STORE_VARIABLES {
         let Ok(text) = std::env::var(name) else { continue };
-        let listed: Vec<Remote> = serde_json::from_str(&text)
-            .map_err(|e| Failure::usage(format!("{name} must be a JSON list of object store prefixes with their access settings: {e}")))?;
+        let listed: Vec<RemoteStoreConfig> = serde_json::from_str(&text).map_err(|e| {
+            CommandError::usage(format!("{name} must be a JSON list of object store prefixes with their access settings: {e}"))
+        })?;
         all.extend(listed);
     }
     Ok(all)
 }
 
 /// Opens the object stores in this process.
-pub fn stores(options: StoreOptions) -> Result<Stores, Failure> {
-    Ok(Stores::new(options)?)
+pub fn open_stores(options: StoreOptions) -> Result<StoreRegistry, CommandError> {
+    Ok(StoreRegistry::new(options)?)
 }
 
 /// Returns the options for a command's embedded cluster.
-pub fn embedded(cluster: &ClusterArgs, workers: u32, store: String, stores: StoreOptions) -> EmbeddedOptions {
+pub fn embedded_options(cluster: &ClusterArgs, workers: u32, store: String, stores: StoreOptions) -> EmbeddedOptions {
     EmbeddedOptions {
         workers,
         threads: cluster.threads,
@@ -230,12 +233,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_upwards_are_followed_as_the_system_does() {
+    fn parent_components_follow_symlinks() {
         let folder = tempfile::tempdir().unwrap();
         let real = std::fs::canonicalize(folder.path()).unwrap();
         std::fs::create_dir_all(real.join("a/b")).unwrap();
         std::os::unix::fs::symlink(real.join("a/b"), real.join("link")).unwrap();
-        let absolute = |path: &str| absolute(real.join(path).to_str().unwrap()).map(PathBuf::from).map_err(|f| f.message);
+        let absolute =
+            |path: &str| absolute_location(real.join(path).to_str().unwrap()).map(PathBuf::from).map_err(|f| f.message);
         assert_eq!(absolute("a/b/../store/*.parquet").unwrap(), real.join("a/store/*.parquet"));
         // `..` is the parent of the link's target.
         assert_eq!(absolute("link/../c").unwrap(), real.join("a/c"));

@@ -6,54 +6,54 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use sheaf_dataflow::functions::known::Known;
-use sheaf_dataflow::query::wire::Decoder;
-use sheaf_dataflow::session::known;
-use sheaf_job::file::given_param;
-use sheaf_job::{Param, Table};
+use sheaf_dataflow::query::wire::QueryResultDecoder;
+use sheaf_job::file::parse_query_param;
+use sheaf_job::{JobParam, TableSpec};
 use sheaf_proto::v1::{self, run_query_response::Part};
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_sql::functions::catalog::SqlFunctionInfo;
+use sheaf_sql::session::list_functions;
 use tonic::Streaming;
 
-use super::answer::{Answer, Outcome};
-use super::run::domain_error;
-use super::scored::root_of;
+use super::result_writer::{ResultSummary, ResultWriter};
+use super::run::job_error_from_proto;
+use super::scoring_input::implicit_root;
 use super::upload::PendingUpload;
 use super::{print, print_json, print_warning, setup};
-use crate::cli::{RowFormat, SqlArgs, TextArgs};
-use crate::connect::{connect_to_ask, place};
-use crate::embedded::{Embedded, QueryClient};
-use crate::failure::{Failure, is_transient};
-use crate::render::{Align, Look, Phase, Progress, format, table as table_of};
+use crate::cli::{CsvArgs, RowFormat, SqlArgs};
+use crate::connect::{connect_query_service, resolve_connection};
+use crate::embedded::{EmbeddedCluster, QueryClient};
+use crate::failure::{CommandError, is_transient};
+use crate::render::{ColumnAlign, OutputStyle, PhaseTracker, ProgressReporter, format, table as table_of};
 use crate::watch::interrupted;
 
 /// Default row limit for table output.
-const TABLE_ROWS: u64 = 1_000;
+const DEFAULT_TABLE_ROWS: u64 = 1_000;
 
 /// Maximum number of bytes read from standard input. The cluster rejects statements of this length with its own error.
-const MOST_SQL: u64 = 2 << 20;
+const MAX_SQL_BYTES: u64 = 2 << 20;
 
 /// Runs an ad-hoc query and writes its result.
-pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
+pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
     if args.functions {
-        return functions(args.statement.as_deref().unwrap_or_default(), args.output);
+        return print_functions(args.statement.as_deref().unwrap_or_default(), args.output);
     }
-    let format = format_of(args.output, args.to.as_deref())?;
-    let request = request(&args, format)?;
+    let format = output_format(args.output, args.to.as_deref())?;
+    let request = build_request(&args, format)?;
     let upload = args.to.as_deref().map(PendingUpload::prepare).transpose()?.flatten();
     let to = upload.as_ref().map(PendingUpload::local_file).or_else(|| args.to.clone());
-    let mut answer = if args.explain {
-        Answer::new(RowFormat::Table, None)?
+    let mut writer = if args.explain {
+        ResultWriter::new(RowFormat::Table, None)?
     } else {
-        Answer::new(format, to.as_deref())?.with_csv_safe(args.csv_safe)?
+        ResultWriter::new(format, to.as_deref())?.with_csv_safe(args.csv_safe)?
     };
-    match ask(&args, request, &mut answer, &progress(&args, format)).await? {
-        End::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
-        End::Plan(plan) => print(&plan),
-        End::Gone => Ok(Exit::Done),
-        End::Rows(end) => {
-            let exit = finish(&args, answer, &end)?;
+    match execute_query(&args, request, &mut writer, &progress_display(&args, format)).await? {
+        QueryOutcome::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
+        QueryOutcome::Plan(plan) => print(&plan),
+        QueryOutcome::ReaderClosed => Ok(ExitReason::Done),
+        QueryOutcome::Rows(end) => {
+            let exit = finish_output(&args, writer, &end)?;
             if let Some(upload) = upload {
                 upload.upload().await?;
             }
@@ -63,68 +63,73 @@ pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
 }
 
 /// Lists the SQL functions whose name or description contains `word`.
-fn functions(word: &str, output: Option<RowFormat>) -> Result<Exit, Failure> {
+fn print_functions(word: &str, output: Option<RowFormat>) -> Result<ExitReason, CommandError> {
     let word = word.to_lowercase();
-    let has = |f: &Known| [&f.name, &f.about].into_iter().chain(&f.also).any(|text| text.to_lowercase().contains(&word));
-    let found: Vec<Known> = known().into_iter().filter(has).collect();
+    let has =
+        |f: &SqlFunctionInfo| [&f.name, &f.about].into_iter().chain(&f.also).any(|text| text.to_lowercase().contains(&word));
+    let found: Vec<SqlFunctionInfo> = list_functions().into_iter().filter(has).collect();
     if found.is_empty() {
-        return Err(Failure::new(Exit::NotFound, format!("no function has `{word}` in its name or description")));
+        return Err(CommandError::new(ExitReason::NotFound, format!("no function has `{word}` in its name or description")));
     }
     if output == Some(RowFormat::Json) {
-        return print_json(&serde_json::to_value(&found).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?);
+        return print_json(&serde_json::to_value(&found).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?);
     }
-    let look = Look::stdout();
-    let row = |f: Known| vec![f.usage, f.kind.to_owned(), f.about];
-    let columns = [("function", Align::Left), ("kind", Align::Left), ("description", Align::Left)];
+    let look = OutputStyle::stdout();
+    let row = |f: SqlFunctionInfo| vec![f.usage, f.kind.to_owned(), f.about];
+    let columns = [("function", ColumnAlign::Left), ("kind", ColumnAlign::Left), ("description", ColumnAlign::Left)];
     print(&table_of(&look, &columns, &found.into_iter().map(row).collect::<Vec<_>>()))
 }
 
 /// Completes the output and prints warnings. Fails if the result exceeded `--max-bytes`.
-fn finish(args: &SqlArgs, answer: Answer, end: &v1::QueryEnd) -> Result<Exit, Failure> {
+fn finish_output(args: &SqlArgs, writer: ResultWriter, end: &v1::QueryEnd) -> Result<ExitReason, CommandError> {
     if end.cut() == v1::QueryCut::Bytes {
-        let most = format::bytes(args.max_bytes.unwrap_or_default());
-        let message = format!("the result is larger than {most}; select fewer columns or rows, or increase --max-bytes");
-        return Err(Failure::new(Exit::Limit, message));
+        let limit = format::bytes(args.max_bytes.unwrap_or_default());
+        let message = format!("the result is larger than {limit}; select fewer columns or rows, or increase --max-bytes");
+        return Err(CommandError::new(ExitReason::Limit, message));
     }
     let more = end.cut() == v1::QueryCut::Rows;
-    answer.finish(&Outcome { rows: end.rows, more, seconds: end.seconds })?;
+    writer.finish(&ResultSummary { rows: end.rows, truncated: more, seconds: end.seconds })?;
     if !args.quiet {
         end.warnings.iter().for_each(|warning| print_warning(warning));
     }
-    Ok(Exit::Done)
+    Ok(ExitReason::Done)
 }
 
 /// Returns the requested output format, or infers it from the file extension.
-fn format_of(asked: Option<RowFormat>, to: Option<&Path>) -> Result<RowFormat, Failure> {
-    let ending = to.and_then(|path| path.extension()).map(|ending| ending.to_string_lossy().to_ascii_lowercase());
-    match (asked, to, ending.as_deref()) {
-        (Some(asked), ..) => Ok(asked),
+fn output_format(requested: Option<RowFormat>, to: Option<&Path>) -> Result<RowFormat, CommandError> {
+    let extension = to.and_then(|path| path.extension()).map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+    match (requested, to, extension.as_deref()) {
+        (Some(requested), ..) => Ok(requested),
         (None, None, _) => Ok(RowFormat::Table),
         (None, _, Some("csv")) => Ok(RowFormat::Csv),
         (None, _, Some("json" | "jsonl" | "ndjson")) => Ok(RowFormat::Json),
         (None, _, Some("parquet" | "pq")) => Ok(RowFormat::Parquet),
         (None, _, Some("arrows")) => Ok(RowFormat::Arrow),
         (None, Some(path), _) => {
-            let message = format!("cannot infer the format from the extension of {}; specify -o csv, json, parquet, arrow or table", path.display());
-            Err(Failure::usage(message))
+            let message = format!(
+                "cannot infer the format from the extension of {}; specify -o csv, json, parquet, arrow or table",
+                path.display()
+            );
+            Err(CommandError::usage(message))
         }
     }
 }
 
-fn request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, Failure> {
-    let tables: Vec<Table> = setup::absolute_tables(&args.table)?.into_iter().map(|t| table(t, &args.text)).collect();
-    let param = |(name, value): &(String, String)| -> Result<(String, Param), Failure> {
-        let param = given_param(name, value).map_err(|e| Failure::usage(format!("--set {name}: {e}")))?;
+fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
+    let tables: Vec<TableSpec> =
+        setup::absolute_tables(&args.table)?.into_iter().map(|t| table_from_flag(t, &args.text)).collect();
+    let param = |(name, value): &(String, String)| -> Result<(String, JobParam), CommandError> {
+        let param = parse_query_param(name, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
         Ok((name.clone(), param))
     };
     let params = args.set.iter().map(param).collect::<Result<std::collections::BTreeMap<_, _>, _>>()?;
-    let as_json = |e: serde_json::Error| Failure::new(Exit::Failed, format!("failed to serialize the request: {e}"));
-    let usual = if format == RowFormat::Table { TABLE_ROWS } else { 0 };
+    let as_json = |e: serde_json::Error| CommandError::new(ExitReason::Failed, format!("failed to serialize the request: {e}"));
+    let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
     Ok(v1::RunQueryRequest {
-        sql: statement(args.statement.as_deref())?,
+        sql: read_statement(args.statement.as_deref())?,
         tables: serde_json::to_string(&tables).map_err(as_json)?,
         params: serde_json::to_string(&params).map_err(as_json)?,
-        max_rows: args.limit.unwrap_or(usual),
+        max_rows: args.limit.unwrap_or(default_limit),
         max_bytes: args.max_bytes.unwrap_or(0),
         explain: args.explain,
         partitions: args.target_partitions.unwrap_or(0),
@@ -134,135 +139,152 @@ fn request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, Fai
 }
 
 /// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
-pub fn table((name, path): (String, String), text: &TextArgs) -> Table {
-    Table { csv: text.options(), ..Table::at(name, path) }
+pub fn table_from_flag((name, path): (String, String), text: &CsvArgs) -> TableSpec {
+    TableSpec { csv: text.options(), ..TableSpec::from_path(name, path) }
 }
 
 /// Returns the SQL statement from the command line, or reads it from standard input.
-fn statement(given: Option<&str>) -> Result<String, Failure> {
+fn read_statement(given: Option<&str>) -> Result<String, CommandError> {
     if let Some(text) = given.filter(|text| *text != "-") {
         return Ok(text.to_owned());
     }
     let input = std::io::stdin();
     if given.is_none() && input.is_terminal() {
-        return Err(Failure::usage("no SQL statement given; run sheaf sql \"SELECT …\", or pipe one to standard input"));
+        return Err(CommandError::usage("no SQL statement given; run sheaf sql \"SELECT …\", or pipe one to standard input"));
     }
     let mut text = String::new();
-    let read = input.lock().take(MOST_SQL).read_to_string(&mut text);
-    read.map_err(|e| Failure::usage(format!("failed to read the statement from standard input: {e}")))?;
+    let read = input.lock().take(MAX_SQL_BYTES).read_to_string(&mut text);
+    read.map_err(|e| CommandError::usage(format!("failed to read the statement from standard input: {e}")))?;
     Ok(text)
 }
 
 /// Returns a progress display. It is shown only on a terminal, and not while rows are streamed to that terminal.
-fn progress(args: &SqlArgs, format: RowFormat) -> Progress {
-    let shares = args.to.is_none() && format != RowFormat::Table && std::io::stdout().is_terminal();
-    if args.quiet || args.explain || shares || !std::io::stderr().is_terminal() { Progress::quiet() } else { Progress::stderr() }
+fn progress_display(args: &SqlArgs, format: RowFormat) -> ProgressReporter {
+    let streams_to_terminal = args.to.is_none() && format != RowFormat::Table && std::io::stdout().is_terminal();
+    if args.quiet || args.explain || streams_to_terminal || !std::io::stderr().is_terminal() {
+        ProgressReporter::quiet()
+    } else {
+        ProgressReporter::stderr()
+    }
 }
 
 /// Outcome of a query.
-enum End {
+enum QueryOutcome {
     /// All requested rows were received.
     Rows(v1::QueryEnd),
     /// The query plan, for `--explain`.
     Plan(String),
     /// The reader of the output closed the pipe.
-    Gone,
+    ReaderClosed,
 }
 
 /// Runs the query on a running cluster, or on an embedded one if `--workers` is given.
-async fn ask(args: &SqlArgs, request: v1::RunQueryRequest, answer: &mut Answer, progress: &Progress) -> Result<End, Failure> {
+async fn execute_query(
+    args: &SqlArgs,
+    request: v1::RunQueryRequest,
+    writer: &mut ResultWriter,
+    progress: &ProgressReporter,
+) -> Result<QueryOutcome, CommandError> {
     let Some(workers) = args.workers else {
-        let place = place(&args.connect).map_err(|failure| match failure.exit {
-            Exit::Usage => Failure::usage(format!("{}; or use --workers N to start an embedded cluster", failure.message)),
+        let place = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
+            ExitReason::Usage => {
+                CommandError::usage(format!("{}; or use --workers N to start an embedded cluster", failure.message))
+            }
             _ => failure,
         })?;
-        let client = connect_to_ask(&place).await?;
+        let client = connect_query_service(&place).await?;
         return tokio::select! {
-            end = listen(client, request, answer, progress) => end,
+            end = receive_result(client, request, writer, progress) => end,
             () = interrupted() => Err(cancelled()),
         };
     };
-    let store = setup::store(&args.store)?;
-    let stores = setup::store_options(&store, &roots(args)?)?;
-    let mut cluster = Embedded::start(setup::embedded(&args.cluster, workers, store, stores)).await?;
-    let listened = match cluster.query_client().await {
+    let store = setup::store_location(&args.store)?;
+    let stores = setup::store_options(&store, &allowed_roots(args)?)?;
+    let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, stores)).await?;
+    let received = match cluster.query_client().await {
         Err(error) => Err(error.into()),
         Ok(client) => tokio::select! {
             biased;
-            end = listen(client, request, answer, progress) => end,
-            why = cluster.given_up() => Err(Failure::new(Exit::Failed, why)),
+            end = receive_result(client, request, writer, progress) => end,
+            why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
             // Do not return early: the cluster is stopped below, so that no process is left behind.
             () = interrupted() => Err(cancelled()),
         },
     };
     let stopped = cluster.stop().await;
-    let end = listened?;
+    let end = received?;
     stopped?;
     Ok(end)
 }
 
 /// Returns the error for Ctrl-C. Dropping the gRPC call has already cancelled the query.
-fn cancelled() -> Failure {
-    Failure::new(Exit::Interrupted, "interrupted; the query was cancelled")
+fn cancelled() -> CommandError {
+    CommandError::new(ExitReason::Interrupted, "interrupted; the query was cancelled")
 }
 
 /// Returns the locations that the embedded cluster may read.
-fn roots(args: &SqlArgs) -> Result<Vec<PathBuf>, Failure> {
-    let here = std::env::current_dir().map_err(|e| Failure::new(Exit::Failed, format!("failed to determine the current directory: {e}")))?;
+fn allowed_roots(args: &SqlArgs) -> Result<Vec<PathBuf>, CommandError> {
+    let here = std::env::current_dir()
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to determine the current directory: {e}")))?;
     let tables = setup::absolute_tables(&args.table)?;
-    let given = tables.iter().filter_map(|(_, path)| root_of(path));
+    let given = tables.iter().filter_map(|(_, path)| implicit_root(path));
     Ok(std::iter::once(here).chain(args.allow_root.iter().cloned()).chain(given).collect())
 }
 
 /// Sends the query and passes the streamed result to `writer`.
-async fn listen(
+async fn receive_result(
     mut client: QueryClient,
     request: v1::RunQueryRequest,
-    answer: &mut Answer,
-    progress: &Progress,
-) -> Result<End, Failure> {
+    writer: &mut ResultWriter,
+    progress: &ProgressReporter,
+) -> Result<QueryOutcome, CommandError> {
     let mut parts: Streaming<v1::RunQueryResponse> = client.run_query(request).await?.into_inner();
-    let (mut decoder, mut plan) = (Decoder::default(), None);
+    let (mut decoder, mut plan) = (QueryResultDecoder::default(), None);
     let phase = progress.phase("query", None, "tasks");
     let end = loop {
-        let Some(part) = parts.message().await.map_err(broken_off)? else {
-            return Err(Failure::new(Exit::Unreachable, "the coordinator closed the stream before the result was complete"));
+        let Some(part) = parts.message().await.map_err(stream_failure)? else {
+            return Err(CommandError::new(
+                ExitReason::Unreachable,
+                "the coordinator closed the stream before the result was complete",
+            ));
         };
         match part.part {
             Some(Part::Rows(piece)) => {
                 for rows in decoder.decode(piece)? {
-                    answer.add(&rows)?;
+                    writer.add(&rows)?;
                 }
                 if let Some(schema) = decoder.schema() {
-                    answer.start(&schema)?;
+                    writer.start(&schema)?;
                 }
-                if answer.is_unwanted() {
-                    break End::Gone;
+                if writer.is_reader_closed() {
+                    break QueryOutcome::ReaderClosed;
                 }
             }
-            Some(Part::Progress(told)) => show(&phase, &told),
+            Some(Part::Progress(update)) => update_progress(&phase, &update),
             Some(Part::Plan(text)) => plan = Some(text),
-            Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => return Err(Fault::from(domain_error(error)).into()),
-            Some(Part::End(end)) => break plan.map_or(End::Rows(end), End::Plan),
+            Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => {
+                return Err(ExecutionError::from(job_error_from_proto(error)).into());
+            }
+            Some(Part::End(end)) => break plan.map_or(QueryOutcome::Rows(end), QueryOutcome::Plan),
             // Ignore message types from a newer coordinator.
             None => {}
         }
     };
-    phase.leave();
+    phase.detach();
     Ok(end)
 }
 
 /// Converts the gRPC status of an interrupted result stream to a command error.
-fn broken_off(status: tonic::Status) -> Failure {
+fn stream_failure(status: tonic::Status) -> CommandError {
     match status.code() {
-        tonic::Code::Cancelled if !is_transient(&status) => Failure::new(Exit::Cancelled, status.message()),
+        tonic::Code::Cancelled if !is_transient(&status) => CommandError::new(ExitReason::Cancelled, status.message()),
         _ => status.into(),
     }
 }
 
-fn show(phase: &Phase, told: &v1::QueryProgress) {
-    phase.set_total(u64::from(told.tasks));
-    phase.set(u64::from(told.tasks_done));
+fn update_progress(phase: &PhaseTracker, update: &v1::QueryProgress) {
+    phase.set_total(u64::from(update.tasks));
+    phase.set(u64::from(update.tasks_done));
 }
 
 #[cfg(test)]
@@ -271,22 +293,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ending_says_the_format_where_nothing_else_does() {
-        let of = |asked, to: Option<&str>| format_of(asked, to.map(Path::new)).map_err(|failure| failure.exit);
-        assert_eq!(of(None, None), Ok(RowFormat::Table));
-        assert_eq!(of(None, Some("a.CSV")), Ok(RowFormat::Csv));
-        assert_eq!(of(None, Some("a.jsonl")), Ok(RowFormat::Json));
-        assert_eq!(of(None, Some("x/a.parquet")), Ok(RowFormat::Parquet));
-        assert_eq!(of(Some(RowFormat::Json), Some("a.csv")), Ok(RowFormat::Json));
-        assert_eq!(of(None, Some("a.txt")), Err(Exit::Usage));
+    fn format_is_inferred_from_the_extension() {
+        let infer = |requested, to: Option<&str>| output_format(requested, to.map(Path::new)).map_err(|failure| failure.exit);
+        assert_eq!(infer(None, None), Ok(RowFormat::Table));
+        assert_eq!(infer(None, Some("a.CSV")), Ok(RowFormat::Csv));
+        assert_eq!(infer(None, Some("a.jsonl")), Ok(RowFormat::Json));
+        assert_eq!(infer(None, Some("x/a.parquet")), Ok(RowFormat::Parquet));
+        assert_eq!(infer(Some(RowFormat::Json), Some("a.csv")), Ok(RowFormat::Json));
+        assert_eq!(infer(None, Some("a.txt")), Err(ExitReason::Usage));
     }
 
     #[test]
     fn parameters_are_typed_by_value() {
-        let param = |name: &str, value: &str| given_param(name, value);
-        assert_eq!(param("n", "7").unwrap(), Param::Int(7));
-        assert_eq!(param("day", "2026-10-01").unwrap(), Param::Date("2026-10-01".into()));
-        assert!(param("now", "1").unwrap_err().contains("built in"));
-        assert!(param("1x", "1").unwrap_err().contains("cannot name"));
+        let param = |name: &str, value: &str| parse_query_param(name, value);
+        assert_eq!(param("n", "7").unwrap(), JobParam::Int(7));
+        assert_eq!(param("day", "2026-10-01").unwrap(), JobParam::Date("2026-10-01".into()));
+        assert!(param("now", "1").unwrap_err().contains("is a built-in parameter"));
+        assert!(param("1x", "1").unwrap_err().contains("is not a valid parameter name"));
     }
 }

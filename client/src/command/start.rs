@@ -3,48 +3,50 @@
 use std::io::Read as _;
 
 use serde_json::json;
-use sheaf_records::exit::Exit;
-use sheaf_runtime::auth::Role;
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::auth::PeerRole;
 
-use super::coordinator::{REMEDY, known_contexts, save_context};
+use super::coordinator::{ALLOW_HINT, load_contexts, save_context};
 use super::{print, print_json, setup};
-use crate::cli::{Format, StartArgs};
-use crate::embedded::{Embedded, EmbeddedOptions};
-use crate::failure::Failure;
+use crate::cli::{OutputFormat, StartArgs};
+use crate::embedded::{EmbeddedCluster, EmbeddedOptions};
+use crate::failure::CommandError;
 use crate::watch::interrupted;
 
 /// Maximum number of concurrent jobs, the same as the default of `sheaf coordinator`.
 const RUNNING_JOBS: usize = 4;
 
 /// Runs until Ctrl-C or SIGTERM.
-pub async fn start(args: StartArgs) -> Result<Exit, Failure> {
-    let store = setup::store(&args.store)?;
+pub async fn start(args: StartArgs) -> Result<ExitReason, CommandError> {
+    let store = setup::store_location(&args.store)?;
     let here = || [".".to_owned()];
-    let mut places = if args.allow.is_empty() { here().to_vec() } else { args.allow.clone() };
-    places.push(store.clone());
-    let stores = setup::allowed(&places, REMEDY)?;
-    let contexts = if args.no_context { None } else { known_contexts()? };
-    let options = setup::embedded(&args.cluster, args.workers, store, stores.clone());
-    let mut cluster = Embedded::start(EmbeddedOptions { running_jobs: RUNNING_JOBS, ..options }).await?;
+    let mut locations = if args.allow.is_empty() { here().to_vec() } else { args.allow.clone() };
+    locations.push(store.clone());
+    let stores = setup::allow_options(&locations, ALLOW_HINT)?;
+    let contexts = if args.no_context { None } else { load_contexts()? };
+    let options = setup::embedded_options(&args.cluster, args.workers, store, stores.clone());
+    let mut cluster = EmbeddedCluster::start(EmbeddedOptions { running_jobs: RUNNING_JOBS, ..options }).await?;
     let address = cluster.address().to_string();
     if let Some((file, contexts)) = contexts {
         save_context(&file, contexts, &address, cluster.secret(), &stores)?;
     }
     match args.output {
-        Format::Json => print_json(&json!({"address": address, "secret": cluster.secret().of(Role::Client).expose()}))?,
-        Format::Table => print(&format!("{} workers; listening on {address}", args.workers))?,
+        OutputFormat::Json => {
+            print_json(&json!({"address": address, "secret": cluster.secret().for_role(PeerRole::Client).expose()}))?
+        }
+        OutputFormat::Table => print(&format!("{} workers; listening on {address}", args.workers))?,
     };
     let ended = tokio::select! {
-        () = interrupted() => Ok(Exit::Done),
-        () = end_of_input(), if args.until_eof => Ok(Exit::Done),
-        why = cluster.given_up() => Err(Failure::new(Exit::Failed, why)),
+        () = interrupted() => Ok(ExitReason::Done),
+        () = wait_for_stdin_eof(), if args.until_eof => Ok(ExitReason::Done),
+        why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
     };
     cluster.stop().await?;
     ended
 }
 
 /// Waits until standard input is closed. Any input is discarded.
-async fn end_of_input() {
+async fn wait_for_stdin_eof() {
     let (ended, end) = tokio::sync::oneshot::channel::<()>();
     // Use a dedicated thread, because a blocking read on a tokio thread would delay the runtime's shutdown.
     let read = move || {

@@ -2,46 +2,48 @@
 
 use std::io::IsTerminal as _;
 
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 
-use super::{print, print_json, wait};
-use crate::cli::{Format, TopArgs};
-use crate::connect::{Place, connect, place};
-use crate::failure::Failure;
-use crate::top::{Connect, History, Screen, Snapshot, draw, live, take};
+use super::{block_on, print, print_json};
+use crate::cli::{OutputFormat, TopArgs};
+use crate::connect::{ClusterConnection, connect, resolve_connection};
+use crate::failure::CommandError;
+use crate::top::{ClusterSnapshot, ConnectFn, ScreenState, SnapshotHistory, draw, fetch_snapshot, run_dashboard};
 
 /// Number of log lines in a printed snapshot.
-const LINES: usize = 10;
+const SNAPSHOT_LOG_LINES: usize = 10;
 
 /// Runs the dashboard until the user quits, or prints one snapshot with `--once`.
-pub fn top(args: TopArgs) -> Result<Exit, Failure> {
-    let place = place(&args.connect)?;
+pub fn top(args: TopArgs) -> Result<ExitReason, CommandError> {
+    let place = resolve_connection(&args.connect)?;
     if args.once {
-        let snapshot = wait(once(&place))?;
+        let snapshot = block_on(connect_and_fetch(&place))?;
         return match args.output {
-            Format::Json => print_json(&serde_json::to_value(&snapshot).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?),
-            Format::Table => print(&drawn(&snapshot)?),
+            OutputFormat::Json => {
+                print_json(&serde_json::to_value(&snapshot).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?)
+            }
+            OutputFormat::Table => print(&render_snapshot(&snapshot)?),
         };
     }
-    if args.output == Format::Json {
-        return Err(Failure::usage("`-o json` requires --once"));
+    if args.output == OutputFormat::Json {
+        return Err(CommandError::usage("`-o json` requires --once"));
     }
     if !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
-        let message =
-            "standard input or output is not a terminal; use `sheaf top --once` to print one snapshot, and add `-o json` for scripts";
-        return Err(Failure::usage(message));
+        let message = "standard input or output is not a terminal; use `sheaf top --once` to print one snapshot, and add `-o json` \
+             for scripts";
+        return Err(CommandError::usage(message));
     }
     let address = place.target.address.clone();
-    wait(live(address, connector(place)))?;
-    Ok(Exit::Done)
+    block_on(run_dashboard(address, connector(place)))?;
+    Ok(ExitReason::Done)
 }
 
-async fn once(place: &Place) -> Result<Snapshot, Failure> {
+async fn connect_and_fetch(place: &ClusterConnection) -> Result<ClusterSnapshot, CommandError> {
     let mut client = connect(place).await?;
-    Ok(take(&mut client, &place.target.address, None).await?)
+    Ok(fetch_snapshot(&mut client, &place.target.address, None).await?)
 }
 
-fn connector(place: Place) -> Connect {
+fn connector(place: ClusterConnection) -> ConnectFn {
     Box::new(move || {
         let place = place.clone();
         Box::pin(async move { connect(&place).await })
@@ -50,19 +52,20 @@ fn connector(place: Place) -> Connect {
 
 /// Renders the dashboard as text, as wide as the terminal and as tall as needed. Only the latest non-debug log lines
 /// are included.
-fn drawn(snapshot: &Snapshot) -> Result<String, Failure> {
+fn render_snapshot(snapshot: &ClusterSnapshot) -> Result<String, CommandError> {
     let mut snapshot = snapshot.clone();
     snapshot.log.retain(|line| line.level != "debug");
-    snapshot.log.drain(..snapshot.log.len().saturating_sub(LINES));
+    snapshot.log.drain(..snapshot.log.len().saturating_sub(SNAPSHOT_LOG_LINES));
     let snapshot = &snapshot;
-    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("failed to render the dashboard: {e}"));
+    let failed =
+        |e: &dyn std::fmt::Display| CommandError::new(ExitReason::Failed, format!("failed to render the dashboard: {e}"));
     let width = comfy_table::Table::new().width().unwrap_or(120).clamp(40, 200);
     // Choose a height at which every table fits in its share of the screen. Empty lines are removed below.
     let rows = snapshot.rows().len().max(snapshot.workers.len()) + snapshot.query_lines();
     let height = u16::try_from(rows * 3 + 40).unwrap_or(u16::MAX).min(400);
-    let mut history = History::default();
+    let mut history = SnapshotHistory::default();
     history.add(snapshot);
-    let screen = Screen { history, ..Screen::default() };
+    let screen = ScreenState { history, ..ScreenState::default() };
     let mut terminal = ratatui::Terminal::new(ratatui::backend::TestBackend::new(width, height)).map_err(|e| failed(&e))?;
     terminal.draw(|frame| draw(frame, snapshot, &screen)).map_err(|e| failed(&e))?;
     let buffer = terminal.backend().buffer();

@@ -3,28 +3,28 @@
 use serde_json::{Value, json};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, trigger_service_client::TriggerServiceClient};
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
-use sheaf_records::trigger::{Cause, Standing, Template, Trigger};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::trigger::{JobTemplate, JobTrigger, TriggerCondition, TriggerStatus};
 
-use super::{setup, show};
+use super::{print_result, setup};
 use crate::cli::{AddTriggerArgs, TriggersCommand};
-use crate::connect::place;
-use crate::failure::Failure;
-use crate::render::triggers::{card, list};
+use crate::connect::resolve_connection;
+use crate::failure::CommandError;
+use crate::render::triggers::{trigger_card, trigger_table};
 
 /// Runs a `sheaf triggers` subcommand against the cluster.
-pub async fn triggers(command: TriggersCommand) -> Result<Exit, Failure> {
-    let ask = match &command {
+pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandError> {
+    let common = match &command {
         TriggersCommand::Add(args) => &args.trigger.ask,
-        TriggersCommand::List(ask) => ask,
+        TriggersCommand::List(common) => common,
         TriggersCommand::Show(args) | TriggersCommand::Remove(args) => &args.ask,
     };
-    let place = place(&ask.connect)?;
+    let place = resolve_connection(&common.connect)?;
     let mut client = TriggerServiceClient::new(sheaf_runtime::connect::connect(&place.target).await?)
         .max_decoding_message_size(MAX_MESSAGE_BYTES);
-    let read = |text: &String| serde_json::from_str::<Standing>(text).map_err(Fault::internal);
-    let mut all = async || -> Result<Vec<Standing>, Failure> {
+    let read = |text: &String| serde_json::from_str::<TriggerStatus>(text).map_err(ExecutionError::internal);
+    let mut all = async || -> Result<Vec<TriggerStatus>, CommandError> {
         Ok(client
             .list_triggers(v1::ListTriggersRequest {})
             .await?
@@ -34,46 +34,52 @@ pub async fn triggers(command: TriggersCommand) -> Result<Exit, Failure> {
             .map(read)
             .collect::<Result<_, _>>()?)
     };
-    let one = match &command {
+    let status = match &command {
         TriggersCommand::List(_) => {
             let all = all().await?;
-            return show(ask.output, &json!(all), |_, look| list(&all, look));
+            return print_result(common.output, &json!(all), |_, look| trigger_table(&all, look));
         }
         TriggersCommand::Show(args) => {
             let found = all().await?.into_iter().find(|standing| standing.trigger.name == args.name);
             found.ok_or_else(|| {
-                Failure::new(Exit::NotFound, format!("trigger `{}` not found; see `sheaf triggers list`", args.name))
+                CommandError::new(ExitReason::NotFound, format!("trigger `{}` not found; see `sheaf triggers list`", args.name))
             })?
         }
-        TriggersCommand::Add(args) => read(&client.put_trigger(request(args, place.namespace)?).await?.get_ref().standing)?,
+        TriggersCommand::Add(args) => read(&client.put_trigger(build_request(args, place.namespace)?).await?.get_ref().standing)?,
         TriggersCommand::Remove(args) => {
             client.remove_trigger(v1::RemoveTriggerRequest { name: args.name.clone() }).await?;
-            return show(ask.output, &json!({"removed": args.name}), |_, _| format!("removed trigger {}", args.name));
+            return print_result(common.output, &json!({"removed": args.name}), |_, _| format!("removed trigger {}", args.name));
         }
     };
-    show(ask.output, &json!(one), |_, look| card(&one, look))
+    print_result(common.output, &json!(status), |_, look| trigger_card(&status, look))
 }
 
 /// Builds the request that adds a trigger. It includes the job file's text, its overrides and the environment variables
 /// that it references.
-fn request(args: &AddTriggerArgs, namespace: String) -> Result<v1::PutTriggerRequest, Failure> {
+fn build_request(args: &AddTriggerArgs, namespace: String) -> Result<v1::PutTriggerRequest, CommandError> {
     let cause = match (&args.cron, &args.on_files, &args.on_limit) {
-        (Some(cron), ..) => {
-            Cause::Time { cron: cron.clone(), zone: args.zone.clone(), from_ms: args.from, only_latest: args.only_latest }
+        (Some(cron), ..) => TriggerCondition::Time {
+            cron: cron.clone(),
+            zone: args.zone.clone(),
+            from_ms: args.from,
+            only_latest: args.only_latest,
+        },
+        (_, Some(folder), _) => {
+            TriggerCondition::Files { folder: setup::absolute_location(folder)?, settle_ms: args.settle.as_millis() as i64 }
         }
-        (_, Some(folder), _) => Cause::Files { folder: setup::absolute(folder)?, settle_ms: args.settle.as_millis() as i64 },
-        (.., Some(model)) => Cause::Limit {
+        (.., Some(model)) => TriggerCondition::Limit {
             model: if model.contains('@') { model.clone() } else { format!("{model}@production") },
             again_ms: args.again.as_millis() as i64,
         },
-        _ => Cause::Job { name: args.after.clone().unwrap_or_default() },
+        _ => TriggerCondition::Job { name: args.after.clone().unwrap_or_default() },
     };
     let (namespace, deadline_ms) =
         (args.namespace.clone().unwrap_or(namespace), args.deadline.map(|deadline| deadline.as_millis() as u64));
-    let trigger = Trigger { name: args.trigger.name.clone(), cause, namespace, priority: args.priority, deadline_ms };
-    let setup::Loaded { source, folder, env, .. } = setup::load(&args.file)?;
+    let trigger = JobTrigger { name: args.trigger.name.clone(), cause, namespace, priority: args.priority, deadline_ms };
+    let setup::LoadedJobFile { source, folder, env, .. } = setup::load_job_file(&args.file)?;
     let (set, tables) = (args.file.set.clone(), setup::absolute_tables(&args.file.table)?);
-    let template: Value = serde_json::to_value(Template { file: source.name, text: source.text, base: folder, set, tables, env })
-        .map_err(Fault::internal)?;
+    let template: Value =
+        serde_json::to_value(JobTemplate { file: source.name, text: source.text, base: folder, set, tables, env })
+            .map_err(ExecutionError::internal)?;
     Ok(v1::PutTriggerRequest { trigger: json!(trigger).to_string(), template: template.to_string() })
 }

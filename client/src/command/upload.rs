@@ -2,32 +2,33 @@
 
 use std::path::{Path, PathBuf};
 
-use sheaf_dataflow::stores::{Stores, is_remote};
-use sheaf_records::exit::Exit;
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tempfile::TempDir;
 
 use super::setup;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// An object that is about to be written.
 pub struct PendingUpload {
-    stores: Stores,
+    stores: StoreRegistry,
     location: String,
     folder: TempDir,
 }
 
 impl PendingUpload {
     /// Checks the destination of `--to`. Returns `None` if it is a local path.
-    pub fn prepare(to: &Path) -> Result<Option<Self>, Failure> {
+    pub fn prepare(to: &Path) -> Result<Option<Self>, CommandError> {
         let Some(location) = to.to_str().filter(|location| is_remote(location)) else { return Ok(None) };
-        let stores = setup::stores(setup::read_options(&[to.to_owned()])?)?;
-        stores.check_written(location).map_err(Fault::from)?;
-        let (_, path) = stores.resolve(location).map_err(Fault::from)?;
+        let stores = setup::open_stores(setup::read_options(&[to.to_owned()])?)?;
+        stores.check_writable(location).map_err(ExecutionError::from)?;
+        let (_, path) = stores.resolve(location).map_err(ExecutionError::from)?;
         if location.ends_with('/') || path.as_ref().is_empty() {
-            return Err(Failure::usage(format!("--to {location}: expected a file, got a directory")));
+            return Err(CommandError::usage(format!("--to {location}: expected a file, got a directory")));
         }
-        let folder = TempDir::new().map_err(|e| Failure::new(Exit::Failed, format!("failed to create a temporary directory: {e}")))?;
+        let folder = TempDir::new()
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
         Ok(Some(Self { stores, location: location.to_owned(), folder }))
     }
 
@@ -37,7 +38,7 @@ impl PendingUpload {
     }
 
     /// Uploads the local file, replacing an existing object.
-    pub async fn upload(self) -> Result<(), Failure> {
-        Ok(self.stores.put_file(&self.location, &self.local_file()).await.map_err(Fault::from)?)
+    pub async fn upload(self) -> Result<(), CommandError> {
+        Ok(self.stores.put_file(&self.location, &self.local_file()).await.map_err(ExecutionError::from)?)
     }
 }

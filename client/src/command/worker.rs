@@ -5,36 +5,37 @@
 
 use std::path::PathBuf;
 
-use sheaf_dataflow::stores::StoreOptions;
-use sheaf_records::exit::Exit;
-use sheaf_runtime::connect::{Target, join_patiently};
+use sheaf_records::exit::ExitReason;
+use sheaf_runtime::connect::{ConnectionTarget, join_with_retry};
 use sheaf_runtime::secret::SECRET_VARIABLE;
-use sheaf_worker::{Ended, WorkerOptions};
+use sheaf_storage::stores::StoreOptions;
+use sheaf_worker::{WorkerExit, WorkerOptions};
 
-use super::{setup, wait};
+use super::{block_on, setup};
 use crate::allocator;
 use crate::cli::{ConnectArgs, WorkerArgs};
-use crate::connect::{environment, from_env, place};
+use crate::connect::{credentials_from_env, environment, resolve_connection};
 use crate::embedded::STORES_VARIABLE;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::machine_memory::default_worker_memory;
 
 /// Hint for a worker that accesses a location that is not allowed.
-const REMEDY: &str = "start this worker with `--allow` for this location, like its coordinator";
+const ALLOW_HINT: &str = "start this worker with `--allow` for this location, like its coordinator";
 
 /// Runs a worker until it is drained or stopped.
-pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
+pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
     let memory_bytes = args.memory.unwrap_or_else(|| default_worker_memory(1));
-    allocator::settle_for(memory_bytes);
-    let name = args.name.clone().unwrap_or_else(machine_name);
+    allocator::configure_for_memory_limit(memory_bytes);
+    let name = args.name.clone().unwrap_or_else(host_name);
     let (join, stores) = match (std::env::var(STORES_VARIABLE), &args.token_file) {
-        (Ok(stores), _) => embedded(&args, &stores)?,
-        (Err(_), Some(_)) => enrolled(&args, &name)?,
-        (Err(_), None) => by_hand(&args)?,
+        (Ok(stores), _) => embedded_settings(&args, &stores)?,
+        (Err(_), Some(_)) => enrolled_settings(&args, &name)?,
+        (Err(_), None) => standalone_settings(&args)?,
     };
     if let Some(spill) = &args.spill {
-        std::fs::create_dir_all(spill)
-            .map_err(|e| Failure::new(Exit::Failed, format!("failed to create the spill directory {}: {e}", spill.display())))?;
+        std::fs::create_dir_all(spill).map_err(|e| {
+            CommandError::new(ExitReason::Failed, format!("failed to create the spill directory {}: {e}", spill.display()))
+        })?;
     }
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let options = WorkerOptions {
@@ -46,7 +47,7 @@ pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
         paranoid: args.paranoid,
         kernel_level: args.kernel_level,
         name,
-        give_up_after: args.give_up_after,
+        reconnect_timeout: args.give_up_after,
         drain_timeout: args.drain_timeout,
         parent: args.parent,
         admin: args.admin,
@@ -54,36 +55,38 @@ pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
         advertise: args.advertise,
     };
     match sheaf_worker::run(options)? {
-        Ended::Left => Ok(Exit::Done),
-        Ended::Stopped => Ok(Exit::Interrupted),
+        WorkerExit::Drained => Ok(ExitReason::Done),
+        WorkerExit::Stopped => Ok(ExitReason::Interrupted),
     }
 }
 
 /// Returns the connection and store settings for a worker of an embedded cluster. They come from the parent process,
 /// never from the user's contexts.
-fn embedded(args: &WorkerArgs, stores: &str) -> Result<(Target, StoreOptions), Failure> {
-    let stores = serde_json::from_str(stores).map_err(|e| Failure::usage(format!("failed to parse {STORES_VARIABLE}: {e}")))?;
-    let trust = from_env(&environment)?.ok_or_else(|| Failure::usage(format!("{SECRET_VARIABLE} is not set")))?;
-    Ok((Target { address: args.join.clone(), trust }, stores))
+fn embedded_settings(args: &WorkerArgs, stores: &str) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
+    let stores =
+        serde_json::from_str(stores).map_err(|e| CommandError::usage(format!("failed to parse {STORES_VARIABLE}: {e}")))?;
+    let trust =
+        credentials_from_env(&environment)?.ok_or_else(|| CommandError::usage(format!("{SECRET_VARIABLE} is not set")))?;
+    Ok((ConnectionTarget { address: args.join.clone(), trust }, stores))
 }
 
 /// Returns the connection and store settings for a worker with a join token. It reuses its stored certificate or
 /// requests a new one.
-fn enrolled(args: &WorkerArgs, name: &str) -> Result<(Target, StoreOptions), Failure> {
+fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
     let (Some(token), Some(state)) = (&args.token_file, &args.state) else {
-        return Err(Failure::usage("--token-file and --state must be used together"));
+        return Err(CommandError::usage("--token-file and --state must be used together"));
     };
-    let joining = join_patiently(&args.join, token, name, state, args.give_up_after);
-    let target = wait(async { Ok(joining.await?) })?;
-    Ok((target, setup::allowed(&args.allow, REMEDY)?))
+    let joining = join_with_retry(&args.join, token, name, state, args.give_up_after);
+    let target = block_on(async { Ok(joining.await?) })?;
+    Ok((target, setup::allow_options(&args.allow, ALLOW_HINT)?))
 }
 
 /// Returns the connection and store settings for a standalone worker. It may access the `--allow` locations or, without
 /// that flag, those of a coordinator on the same machine.
-fn by_hand(args: &WorkerArgs) -> Result<(Target, StoreOptions), Failure> {
+fn standalone_settings(args: &WorkerArgs) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
     let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, proof: args.proof.clone() };
-    let place = place(&connect)?;
-    let mut stores = setup::allowed(&args.allow, REMEDY)?;
+    let place = resolve_connection(&connect)?;
+    let mut stores = setup::allow_options(&args.allow, ALLOW_HINT)?;
     if args.allow.is_empty() {
         stores.local_roots.extend(place.allow.iter().map(PathBuf::from));
     }
@@ -91,7 +94,7 @@ fn by_hand(args: &WorkerArgs) -> Result<(Target, StoreOptions), Failure> {
 }
 
 /// Returns the host name, which is the worker's default display name.
-fn machine_name() -> String {
+fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     if name.trim().is_empty() { "worker".to_owned() } else { name.trim().to_owned() }
 }

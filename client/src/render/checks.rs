@@ -4,27 +4,31 @@
 
 use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
-use sheaf_job::Severity;
+use sheaf_job::CheckSeverity;
 use sheaf_records::job_result::JobResult;
 
 use super::report::section;
-use super::tables::{self, Align};
+use super::tables::{self, ColumnAlign};
 use super::value::shown;
-use super::{Look, Mark, format, wrap};
+use super::{OutputStyle, StatusMark, format, wrap};
 
 /// Maximum width of a value in an example row, in characters.
-const WIDEST: usize = 24;
+const MAX_VALUE_WIDTH: usize = 24;
 
 /// Renders the `checks` section, with one line per check.
-pub(super) fn checks(result: &JobResult, look: &Look) -> Option<String> {
-    section(look, "checks", result.checks.iter().flatten().map(|check| line(check, look) + &examples(check, look)).collect())
+pub(super) fn checks_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    section(
+        look,
+        "checks",
+        result.checks.iter().flatten().map(|check| status_line(check, look) + &example_rows(check, look)).collect(),
+    )
 }
 
-fn line(check: &CheckOutcome, look: &Look) -> String {
+fn status_line(check: &CheckOutcome, look: &OutputStyle) -> String {
     let mark = match (check.passed, check.severity) {
-        (true, _) => Mark::Good,
-        (false, Severity::Warn) => Mark::Warn,
-        (false, Severity::Fail) => Mark::Bad,
+        (true, _) => StatusMark::Pass,
+        (false, CheckSeverity::Warn) => StatusMark::Warn,
+        (false, CheckSeverity::Fail) => StatusMark::Fail,
     };
     let (mut words, message, violations) = (check.name.clone(), &check.message, check.violations);
     if !message.is_empty() && !check.passed {
@@ -37,9 +41,10 @@ fn line(check: &CheckOutcome, look: &Look) -> String {
 }
 
 /// Renders example rows that violate a check, with as many columns as fit.
-fn examples(check: &CheckOutcome, look: &Look) -> String {
+fn example_rows(check: &CheckOutcome, look: &OutputStyle) -> String {
     let Some(examples) = &check.examples else { return String::new() };
-    let rows: Vec<Vec<String>> = examples.rows.iter().map(|row| row.iter().map(|value| cell(&json!(value))).collect()).collect();
+    let rows: Vec<Vec<String>> =
+        examples.rows.iter().map(|row| row.iter().map(|value| format_cell(&json!(value))).collect()).collect();
     let names = &examples.columns;
     let letters = |text: &String| text.chars().count();
     let (mut room, mut columns) = (look.width.saturating_sub(8), Vec::new());
@@ -61,14 +66,16 @@ fn examples(check: &CheckOutcome, look: &Look) -> String {
             row
         })
         .collect();
-    let columns: Vec<(&str, Align)> = columns.into_iter().map(|name| (name, Align::Whole)).collect();
+    let columns: Vec<(&str, ColumnAlign)> = columns.into_iter().map(|name| (name, ColumnAlign::NoWrap)).collect();
     tables::table(look, &columns, &left).lines().map(|line| format!("      {line}\n")).collect()
 }
 
-fn cell(value: &Value) -> String {
+fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
-        Value::String(text) if text.chars().count() > WIDEST => text.chars().take(WIDEST - 1).chain(['…']).collect(),
+        Value::String(text) if text.chars().count() > MAX_VALUE_WIDTH => {
+            text.chars().take(MAX_VALUE_WIDTH - 1).chain(['…']).collect()
+        }
         other => shown(other),
     }
 }
@@ -79,19 +86,19 @@ mod tests {
     use crate::render::parse_result;
 
     #[test]
-    fn rows_that_break_a_check_stand_below_it() {
+    fn violating_rows_are_shown_below_the_check() {
         let examples = json!({"columns": ["age", "id", "note"], "rows": [["-3", "17", null], ["-1", "204", "a".repeat(40)]]});
         let result = parse_result(json!({"checks": [
             {"name": "range(age)", "passed": false, "severity": "fail", "violations": 2, "rows": 900, "message": "`age` is not at least 0 in 2 of 900 rows", "examples": examples},
             {"name": "unique(id)", "passed": true, "severity": "fail", "violations": 0, "rows": 900, "message": "holds in 900 rows"}
         ]}));
-        let text = checks(&result, &Look::plain(60)).unwrap_or_default();
+        let text = checks_section(&result, &OutputStyle::plain(60)).unwrap_or_default();
         assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         assert_eq!(lines[1], "FAIL range(age): `age` is not at least 0 in 2 of 900 rows", "{text}");
         assert!(lines[2].starts_with("age") && lines[2].contains("note") && lines[4].contains("null"), "{text}");
         assert!(lines[5].contains("204") && lines[5].ends_with('…'), "{text}");
-        let narrow = checks(&result, &Look::plain(30)).unwrap_or_default();
+        let narrow = checks_section(&result, &OutputStyle::plain(30)).unwrap_or_default();
         assert!(narrow.contains("id") && !narrow.contains("note"), "{narrow}");
     }
 }

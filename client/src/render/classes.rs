@@ -9,39 +9,39 @@
 use sheaf_learn::metrics::ClassMetrics;
 use sheaf_records::job_result::{JobResult, PerSplit};
 
-use super::tables::{self, Align};
+use super::tables::{self, ColumnAlign};
 use super::value::format_optional;
-use super::{Look, format};
+use super::{OutputStyle, format};
 
 /// Data splits in order of preference.
-const SEGMENTS: [&str; 3] = ["test", "validation", "train"];
+const PREFERRED_SPLITS: [&str; 3] = ["test", "validation", "train"];
 /// Maximum number of classes in the table of per-class metrics.
-const CLASSES: usize = 30;
+const MAX_CLASSES: usize = 30;
 /// Maximum number of misclassifications that are listed when the confusion matrix is too wide.
-const MISTAKES: usize = 10;
+const MAX_MISCLASSIFICATIONS: usize = 10;
 /// Widths to which the column headers of the matrix are truncated, tried in order until the matrix fits.
-const HEADINGS: [usize; 4] = [14, 10, 6, 3];
+const HEADER_WIDTHS: [usize; 4] = [14, 10, 6, 3];
 
 /// Returns the name and value of the most preferred data split under `key`.
-fn best<T>(found: &PerSplit<T>) -> Option<(&'static str, &T)> {
-    SEGMENTS.into_iter().find_map(|segment| Some((segment, found.get(segment)?)))
+fn preferred_split<T>(found: &PerSplit<T>) -> Option<(&'static str, &T)> {
+    PREFERRED_SPLITS.into_iter().find_map(|segment| Some((segment, found.get(segment)?)))
 }
 
 /// Renders precision, recall, F1 and support per class. If there are too many classes, shows those with the lowest F1.
-pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
-    let (segment, classes) = best(&result.classes)?;
+pub(super) fn per_class_metrics(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    let (segment, classes) = preferred_split(&result.classes)?;
     let mut classes: Vec<&ClassMetrics> = classes.iter().collect();
     let all = classes.len();
-    if all > CLASSES {
+    if all > MAX_CLASSES {
         // Classes without rows have no F1 score, so they sort last.
         let f1 = |class: &ClassMetrics| class.f1.unwrap_or(f64::INFINITY);
         classes.sort_by(|a, b| f1(a).total_cmp(&f1(b)));
-        classes.truncate(CLASSES);
+        classes.truncate(MAX_CLASSES);
     }
     let row = |class: &&ClassMetrics| {
         let mut cells = vec![class.class.clone()];
         cells.extend([class.precision, class.recall, class.f1].map(format_optional));
-        cells.push(amount(class.support));
+        cells.push(format_weighted_count(class.support));
         cells
     };
     let rows: Vec<Vec<String>> = classes.iter().map(row).collect();
@@ -50,48 +50,48 @@ pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
     }
     let heading = format!("per-class metrics ({segment})");
     let columns = [
-        ("class", Align::Left),
-        ("precision", Align::Right),
-        ("recall", Align::Right),
-        ("f1", Align::Right),
-        ("support", Align::Right),
+        ("class", ColumnAlign::Left),
+        ("precision", ColumnAlign::Right),
+        ("recall", ColumnAlign::Right),
+        ("f1", ColumnAlign::Right),
+        ("support", ColumnAlign::Right),
     ];
     let mut out = format!("{}\n{}", look.bold(&heading), tables::table(look, &columns, &rows));
-    if all > CLASSES {
-        out += &format!("  lowest F1: {CLASSES} of {} classes; use -o json to see all\n", format::count(all as u64));
+    if all > MAX_CLASSES {
+        out += &format!("  lowest F1: {MAX_CLASSES} of {} classes; use -o json to see all\n", format::count(all as u64));
     }
     Some(out)
 }
 
 /// Renders the confusion matrix, or the most frequent misclassifications if the matrix is too wide.
-pub(super) fn confusion(result: &JobResult, look: &Look) -> Option<String> {
-    let (segment, confusion) = best(result.confusion.as_ref()?)?;
+pub(super) fn confusion_matrix(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    let (segment, confusion) = preferred_split(result.confusion.as_ref()?)?;
     let names: Vec<&str> = confusion.classes.iter().map(String::as_str).collect();
     let counts = &confusion.counts;
     if names.is_empty() || counts.len() != names.len() || counts.iter().any(|line| line.len() != names.len()) {
         return None;
     }
-    let matrix = HEADINGS.into_iter().find_map(|heading| matrix(&names, counts, heading, look));
+    let matrix = HEADER_WIDTHS.into_iter().find_map(|heading| render_matrix(&names, counts, heading, look));
     let (what, body) = match matrix {
         Some(matrix) => ("rows: true class, columns: predicted", matrix),
-        None => ("most frequent misclassifications", mistakes(&names, counts, look)?),
+        None => ("most frequent misclassifications", top_misclassifications(&names, counts, look)?),
     };
     Some(format!("{}\n  {what}\n{body}", look.bold(&format!("confusion matrix ({segment})"))))
 }
 
 /// Renders the matrix with its column headers truncated to `heading` characters. Returns `None` if it is too wide.
-fn matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &Look) -> Option<String> {
+fn render_matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &OutputStyle) -> Option<String> {
     let none = if look.plain { "." } else { "·" };
-    let cell = |count: &f64| if *count == 0.0 { none.to_owned() } else { amount(*count) };
-    let short: Vec<String> = names.iter().map(|name| cut(name, heading, look)).collect();
-    let mut columns = vec![("", Align::Whole)];
-    columns.extend(short.iter().map(|name| (name.as_str(), Align::Right)));
+    let cell = |count: &f64| if *count == 0.0 { none.to_owned() } else { format_weighted_count(*count) };
+    let short: Vec<String> = names.iter().map(|name| truncate(name, heading, look)).collect();
+    let mut columns = vec![("", ColumnAlign::NoWrap)];
+    columns.extend(short.iter().map(|name| (name.as_str(), ColumnAlign::Right)));
     let row = |(name, line): (&&str, &Vec<f64>)| {
-        std::iter::once(cut(name, heading.max(10), look)).chain(line.iter().map(cell)).collect::<Vec<String>>()
+        std::iter::once(truncate(name, heading.max(10), look)).chain(line.iter().map(cell)).collect::<Vec<String>>()
     };
     let rows: Vec<Vec<String>> = names.iter().zip(counts).map(row).collect();
     let letters = |text: &str| text.chars().count();
-    let width = |(j, (name, _)): (usize, &(&str, Align))| {
+    let width = |(j, (name, _)): (usize, &(&str, ColumnAlign))| {
         let widest = rows.iter().map(|row| letters(&row[j])).max().unwrap_or(0);
         // Each cell is padded with one space on each side.
         widest.max(letters(name)) + 2
@@ -102,7 +102,7 @@ fn matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &Look) -> O
 }
 
 /// Renders the off-diagonal cells with the largest counts.
-fn mistakes(names: &[&str], counts: &[Vec<f64>], look: &Look) -> Option<String> {
+fn top_misclassifications(names: &[&str], counts: &[Vec<f64>], look: &OutputStyle) -> Option<String> {
     let mut wrong: Vec<(usize, usize, f64)> = Vec::new();
     for (i, line) in counts.iter().enumerate() {
         wrong.extend(line.iter().enumerate().filter(|(j, n)| i != *j && **n > 0.0).map(|(j, n)| (i, j, *n)));
@@ -111,18 +111,22 @@ fn mistakes(names: &[&str], counts: &[Vec<f64>], look: &Look) -> Option<String> 
         return None;
     }
     wrong.sort_by(|a, b| b.2.total_cmp(&a.2));
-    let row = |(i, j, n): &(usize, usize, f64)| vec![names[*i].to_owned(), names[*j].to_owned(), amount(*n)];
-    let rows: Vec<Vec<String>> = wrong.iter().take(MISTAKES).map(row).collect();
-    Some(tables::table(look, &[("true", Align::Left), ("predicted", Align::Left), ("rows", Align::Right)], &rows))
+    let row = |(i, j, n): &(usize, usize, f64)| vec![names[*i].to_owned(), names[*j].to_owned(), format_weighted_count(*n)];
+    let rows: Vec<Vec<String>> = wrong.iter().take(MAX_MISCLASSIFICATIONS).map(row).collect();
+    Some(tables::table(
+        look,
+        &[("true", ColumnAlign::Left), ("predicted", ColumnAlign::Left), ("rows", ColumnAlign::Right)],
+        &rows,
+    ))
 }
 
 /// Formats a row count, which may be fractional if the rows are weighted.
-fn amount(weight: f64) -> String {
+fn format_weighted_count(weight: f64) -> String {
     if weight.fract() == 0.0 && weight.abs() < 1e15 { format::count(weight as u64) } else { format::number(weight) }
 }
 
 /// Truncates `name` to `width` characters, including an ellipsis.
-fn cut(name: &str, width: usize, look: &Look) -> String {
+fn truncate(name: &str, width: usize, look: &OutputStyle) -> String {
     if name.chars().count() <= width {
         return name.to_owned();
     }
@@ -131,8 +135,8 @@ fn cut(name: &str, width: usize, look: &Look) -> String {
 }
 
 /// Returns the first ten class names as a comma-separated list, or `None` if the result has no per-class metrics.
-pub(super) fn names(result: &JobResult) -> Option<String> {
-    let (_, classes) = best(&result.classes)?;
+pub(super) fn class_names(result: &JobResult) -> Option<String> {
+    let (_, classes) = preferred_split(&result.classes)?;
     let names: Vec<&str> = classes.iter().map(|class| class.class.as_str()).collect();
     let shown = names.iter().take(10).copied().collect::<Vec<_>>().join(", ");
     Some(if names.len() > 10 { format!("{shown} and {} more", names.len() - 10) } else { shown })
@@ -166,15 +170,15 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_what_they_are_taken_for() {
-        check(measures(&result(), &Look::plain(60)), include_str!("classes/measures.txt"));
-        check(confusion(&result(), &Look::plain(60)), include_str!("classes/confusion_60.txt"));
-        check(confusion(&result(), &Look::terminal(40)), include_str!("classes/confusion_40.txt"));
-        check(names(&result()), "cat, hippopotamus amphibius, yak");
+    fn renders_per_class_metrics_and_confusion_matrix() {
+        check(per_class_metrics(&result(), &OutputStyle::plain(60)), include_str!("classes/measures.txt"));
+        check(confusion_matrix(&result(), &OutputStyle::plain(60)), include_str!("classes/confusion_60.txt"));
+        check(confusion_matrix(&result(), &OutputStyle::terminal(40)), include_str!("classes/confusion_40.txt"));
+        check(class_names(&result()), "cat, hippopotamus amphibius, yak");
     }
 
     #[test]
-    fn what_does_not_fit_is_listed() {
+    fn wide_matrix_falls_back_to_top_misclassifications() {
         let counts: Vec<Vec<u32>> =
             (0..40).map(|i| (0..40).map(|j| if i == j { 50 } else { (i * 7 + j * 3) % 31 }).collect()).collect();
         let names: Vec<String> = (0..40).map(|i| format!("class {i}")).collect();
@@ -182,8 +186,8 @@ mod tests {
             (0..40).map(|i| json!({"class": names[i], "f1": 1.0 - i as f64 / 100.0, "support": 9})).collect();
         let wide =
             parse_result(json!({"confusion": {"test": {"classes": names, "counts": counts}}, "classes": {"test": classes}}));
-        for look in [Look::plain(80), Look::terminal(40)] {
-            let text = confusion(&wide, &look).unwrap_or_default();
+        for look in [OutputStyle::plain(80), OutputStyle::terminal(40)] {
+            let text = confusion_matrix(&wide, &look).unwrap_or_default();
             assert!(
                 text.starts_with("confusion matrix (test)\n  most frequent misclassifications\n") && text.lines().count() == 14,
                 "{text}"
@@ -191,15 +195,18 @@ mod tests {
             assert!(text.lines().skip(1).all(|line| line.chars().count() <= look.width), "{text}");
             assert!(!text.contains("50"), "correct predictions must not be listed: {text}");
         }
-        let text = measures(&wide, &Look::plain(80)).unwrap_or_default();
+        let text = per_class_metrics(&wide, &OutputStyle::plain(80)).unwrap_or_default();
         assert!(text.contains("class 39") && !text.contains("class 9 "), "{text}");
         assert!(text.ends_with("  lowest F1: 30 of 40 classes; use -o json to see all\n"), "{text}");
     }
 
     #[test]
-    fn nothing_or_something_odd_is_not_shown() {
+    fn missing_or_malformed_input_renders_nothing() {
         for odd in [json!({}), json!({"confusion": {"test": {"classes": ["a"], "counts": [[1, 2]]}}})].map(parse_result) {
-            assert_eq!((measures(&odd, &Look::plain(80)), confusion(&odd, &Look::plain(80))), (None, None));
+            assert_eq!(
+                (per_class_metrics(&odd, &OutputStyle::plain(80)), confusion_matrix(&odd, &OutputStyle::plain(80))),
+                (None, None)
+            );
         }
     }
 }

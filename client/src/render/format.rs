@@ -43,19 +43,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts() {
+    fn formats_counts() {
         let texts: Vec<String> = [0, 999, 1_000, 1_234_567, u64::MAX].map(count).into();
         assert_eq!(texts, ["0", "999", "1,000", "1,234,567", "18,446,744,073,709,551,615"]);
     }
 
     #[test]
-    fn sizes() {
+    fn formats_sizes() {
         let texts: Vec<String> = [0, 1_023, 1_024, 14_155_776, 1_048_575, u64::MAX].map(bytes).into();
         assert_eq!(texts, ["0 B", "1023 B", "1.0 KiB", "13.5 MiB", "1.0 MiB", "16.0 EiB"]);
     }
 
     #[test]
-    fn durations() {
+    fn formats_durations() {
         let texts: Vec<String> =
             [0.0, 0.00034, 0.0124, 0.9999, 4.23, 59.96, 185.2, 3_599.6, 7_830.0, f64::NAN].map(seconds).into();
         assert_eq!(
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_and_values() {
+    fn formats_percentages_numbers_and_rates() {
         let texts: Vec<String> = [0.0, 0.0032, 0.03, 0.474, 1.0, 0.000_001].map(percent).into();
         assert_eq!(texts, ["0 %", "0.32 %", "3.0 %", "47 %", "100 %", "0.0001 %"]);
         let texts: Vec<String> = [0.0, 0.956_12, -10.0, 0.0123, 1_234.567, 54_321.05, 1e-9, 2.5e9].map(number).into();

@@ -4,33 +4,33 @@ use sheaf_proto::v1;
 use sheaf_records::job_result::{JobResult, PhaseTiming};
 
 use super::escape::escape_message;
-use super::queries::{stage_now, stage_section};
-use super::{Align, Look, Mark, facts, format, job_result, table, timing};
+use super::queries::{running_stage_summary, stage_section};
+use super::{ColumnAlign, OutputStyle, StatusMark, format, job_result, key_value_list, table, timing};
 
 /// Number of characters that a listing keeps from the start and from the end of a long string.
 ///
 /// The end gets more because it holds the root cause of an error. `sheaf jobs show` prints the full string.
-const LISTED: [usize; 2] = [40, 80];
+const KEPT_PREFIX_AND_SUFFIX: [usize; 2] = [40, 80];
 
 /// Position of the priority column, which is shown only if some job has a nonzero priority.
-const PRIORITY: usize = 3;
+const PRIORITY_COLUMN: usize = 3;
 
 /// Renders a list of jobs, newest first, and notes how many of the `matched` jobs were left out.
-pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look) -> String {
+pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &OutputStyle) -> String {
     if jobs.is_empty() {
         return "no jobs; submit one with `sheaf submit job.yaml`".to_owned();
     }
     let mut heads = vec![
-        ("job", Align::Whole),
-        ("name", Align::Left),
-        ("namespace", Align::Left),
-        ("state", Align::Whole),
-        ("progress", Align::Left),
-        ("age", Align::Right),
+        ("job", ColumnAlign::NoWrap),
+        ("name", ColumnAlign::Left),
+        ("namespace", ColumnAlign::Left),
+        ("state", ColumnAlign::NoWrap),
+        ("progress", ColumnAlign::Left),
+        ("age", ColumnAlign::Right),
     ];
     let priorities = jobs.iter().any(|job| job.priority != 0);
     if priorities {
-        heads.insert(PRIORITY, ("priority", Align::Right));
+        heads.insert(PRIORITY_COLUMN, ("priority", ColumnAlign::Right));
     }
     let row = |job: &v1::JobSummary| {
         let mut row = vec![
@@ -38,11 +38,11 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look
             job.name.clone(),
             job.namespace.clone(),
             job.state.clone(),
-            short(&going(job)),
+            elide_middle(&status_summary(job)),
             format::seconds(now_ms.saturating_sub(job.submitted_ms) as f64 / 1e3),
         ];
         if priorities {
-            row.insert(PRIORITY, job.priority.to_string());
+            row.insert(PRIORITY_COLUMN, job.priority.to_string());
         }
         row
     };
@@ -56,8 +56,8 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look
 }
 
 /// Shortens a long string for a listing by replacing its middle with an ellipsis.
-pub(super) fn short(text: &str) -> String {
-    let [begin, end] = LISTED;
+pub(super) fn elide_middle(text: &str) -> String {
+    let [begin, end] = KEPT_PREFIX_AND_SUFFIX;
     let letters: Vec<char> = text.chars().collect();
     if letters.len() <= begin + end {
         return text.to_owned();
@@ -67,13 +67,13 @@ pub(super) fn short(text: &str) -> String {
 }
 
 /// Summarizes the status of a job: its error, or its current phase and the reason it is waiting.
-fn going(job: &v1::JobSummary) -> String {
+fn status_summary(job: &v1::JobSummary) -> String {
     if !job.error.is_empty() {
         return job.error.lines().next().unwrap_or_default().to_owned();
     }
     let mut parts = Vec::new();
     if !job.phase.is_empty() {
-        parts.push(match stage_now(&job.stages).or_else(|| job.progress.as_ref().and_then(progress)) {
+        parts.push(match running_stage_summary(&job.stages).or_else(|| job.progress.as_ref().and_then(progress_text)) {
             Some(progress) => format!("{}: {progress}", job.phase),
             None => job.phase.clone(),
         });
@@ -87,7 +87,7 @@ fn going(job: &v1::JobSummary) -> String {
     parts.join("; ")
 }
 
-fn progress(p: &v1::JobProgress) -> Option<String> {
+fn progress_text(p: &v1::JobProgress) -> Option<String> {
     match (p.step, p.loss) {
         (Some(step), Some(loss)) => Some(format!("step {step}, loss {}", format::number(loss))),
         _ if p.total > 0 => Some(format!("{} of {}", format::count(p.done), format::count(p.total))),
@@ -96,15 +96,15 @@ fn progress(p: &v1::JobProgress) -> Option<String> {
 }
 
 /// Renders the details of a job. An error, if any, comes first.
-pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, look: &Look) -> String {
+pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, look: &OutputStyle) -> String {
     let mut out = String::new();
     if !job.error.is_empty() {
-        out.push_str(&format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&job.error)));
+        out.push_str(&format!("{} {}\n\n", look.mark(StatusMark::Fail), escape_message(&job.error)));
     }
     out.push_str(&format!("{}\n", look.bold(&format!("Job {}", job.job))));
-    out.push_str(&facts(&known(job, now_ms), look));
+    out.push_str(&key_value_list(&job_properties(job, now_ms), look));
     if !job.phases.is_empty() {
-        out.push_str(&format!("\n{}\n{}", look.bold("Phases"), phases(job, now_ms, look)));
+        out.push_str(&format!("\n{}\n{}", look.bold("Phases"), phases_table(job, now_ms, look)));
     }
     out.push_str(&stage_section(&job.stages, look));
     match result {
@@ -112,39 +112,39 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, l
             out.push('\n');
             out.push_str(&job_result(result, look));
         }
-        None => out.push_str(&so_far(job, look)),
+        None => out.push_str(&partial_timings(job, look)),
     }
     out
 }
 
 /// Renders the time breakdown of a job that has no result yet. Timings that cannot be parsed are omitted.
-fn so_far(job: &v1::JobSummary, look: &Look) -> String {
+fn partial_timings(job: &v1::JobSummary, look: &OutputStyle) -> String {
     let work: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
     let text = timing(&work, look);
     if text.is_empty() { text } else { format!("\n{}\n{text}", look.bold("Time breakdown")) }
 }
 
-fn known(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
+fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     let mut known = vec![
         ("name".to_owned(), job.name.clone()),
         ("state".to_owned(), job.state.clone()),
         ("namespace".to_owned(), format!("{}, priority {}", job.namespace, job.priority)),
-        ("submitted".to_owned(), when(job.submitted_ms, now_ms)),
+        ("submitted".to_owned(), format_time_ago(job.submitted_ms, now_ms)),
     ];
     let mut add = |name: &str, value: String| known.push((name.to_owned(), value));
     if job.started_ms > 0 {
         let waited = job.started_ms.saturating_sub(job.submitted_ms) as f64 / 1e3;
-        add("started", format!("{}, after {} in the queue", when(job.started_ms, now_ms), format::seconds(waited)));
+        add("started", format!("{}, after {} in the queue", format_time_ago(job.started_ms, now_ms), format::seconds(waited)));
     }
     if job.ended_ms > 0 {
         let from = if job.started_ms > 0 { job.started_ms } else { job.submitted_ms };
         let took = job.ended_ms.saturating_sub(from) as f64 / 1e3;
-        add("ended", format!("{}, after {}", when(job.ended_ms, now_ms), format::seconds(took)));
+        add("ended", format!("{}, after {}", format_time_ago(job.ended_ms, now_ms), format::seconds(took)));
     } else if job.deadline_ms > 0 {
         let left = job.deadline_ms.saturating_sub(now_ms) as f64 / 1e3;
         add("deadline", format!("in {}", format::seconds(left)));
     }
-    let going = if job.ended_ms == 0 { going(job) } else { String::new() };
+    let going = if job.ended_ms == 0 { status_summary(job) } else { String::new() };
     if !going.is_empty() {
         add("status", going);
     }
@@ -165,18 +165,18 @@ fn known(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
 }
 
 /// Formats a Unix time in milliseconds together with how long ago it was.
-pub(super) fn when(ms: u64, now_ms: u64) -> String {
+pub(super) fn format_time_ago(ms: u64, now_ms: u64) -> String {
     let ago = format::seconds(now_ms.saturating_sub(ms) as f64 / 1e3);
-    format!("{} ({ago} ago)", clock(ms))
+    format!("{} ({ago} ago)", format_timestamp(ms))
 }
 
 /// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
-fn clock(ms: u64) -> String {
+fn format_timestamp(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
     time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
 }
 
-fn phases(job: &v1::JobSummary, now_ms: u64, look: &Look) -> String {
+fn phases_table(job: &v1::JobSummary, now_ms: u64, look: &OutputStyle) -> String {
     let row = |phase: &v1::PhaseSummary| {
         let end = if phase.ended_ms > 0 { phase.ended_ms } else { now_ms };
         let seconds = end.saturating_sub(phase.started_ms) as f64 / 1e3;
@@ -184,12 +184,12 @@ fn phases(job: &v1::JobSummary, now_ms: u64, look: &Look) -> String {
         vec![phase.phase.clone(), format::seconds(seconds), state.to_owned()]
     };
     let rows: Vec<Vec<String>> = job.phases.iter().map(row).collect();
-    table(look, &[("phase", Align::Left), ("time", Align::Right), ("", Align::Left)], &rows)
+    table(look, &[("phase", ColumnAlign::Left), ("time", ColumnAlign::Right), ("", ColumnAlign::Left)], &rows)
 }
 
 /// Formats a log line: `2026-10-01T12:00:00.000Z warn  train step 12 worker 3: <message>`.
 pub fn log_line(line: &v1::LogLine) -> String {
-    let mut out = format!("{} {:<5}", clock(line.time_ms), line.level);
+    let mut out = format!("{} {:<5}", format_timestamp(line.time_ms), line.level);
     if !line.phase.is_empty() {
         out.push_str(&format!(" {}", line.phase));
     }
@@ -245,28 +245,28 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_says_where_jobs_stand() {
-        let text = job_table(&[job()], 3, 61_000, &Look::plain(120));
+    fn listing_shows_job_progress() {
+        let text = job_table(&[job()], 3, 61_000, &OutputStyle::plain(120));
         assert!(text.contains("train: step 12, loss 0.2500") && text.contains("1 min 00 s"), "{text}");
         assert!(text.ends_with("2 older jobs are not shown; --limit 0 shows all\n"), "{text}");
         let failed = v1::JobSummary { state: "failed".into(), error: "shard 7 failed\nmore".into(), ..job() };
-        assert!(job_table(&[failed], 1, 61_000, &Look::plain(120)).contains("shard 7 failed"));
-        assert!(job_table(&[job()], 1, 61_000, &Look::plain(60)).lines().all(|l| l.chars().count() <= 60));
+        assert!(job_table(&[failed], 1, 61_000, &OutputStyle::plain(120)).contains("shard 7 failed"));
+        assert!(job_table(&[job()], 1, 61_000, &OutputStyle::plain(60)).lines().all(|l| l.chars().count() <= 60));
     }
 
     #[test]
-    fn long_texts_are_cut_in_listings_only() {
+    fn long_errors_are_truncated_only_in_listings() {
         let error = format!("shard 4 failed {}: No space left on device", "é".repeat(100));
         let job = v1::JobSummary { error: error.clone(), ..job() };
-        let listed = job_table(std::slice::from_ref(&job), 1, 61_000, &Look::plain(260));
+        let listed = job_table(std::slice::from_ref(&job), 1, 61_000, &OutputStyle::plain(260));
         assert!(listed.contains("shard 4 failed é") && listed.contains("No space left on device"), "{listed}");
         assert!(listed.contains(" … ") && !listed.contains(&"é".repeat(60)), "{listed}");
-        assert!(job_card(&job, None, 61_000, &Look::plain(260)).contains(&error));
+        assert!(job_card(&job, None, 61_000, &OutputStyle::plain(260)).contains(&error));
     }
 
     #[test]
-    fn priorities_are_listed_where_there_are_any() {
-        let listed = |jobs: &[v1::JobSummary]| job_table(jobs, 2, 61_000, &Look::plain(120));
+    fn priority_column_is_shown_only_when_used() {
+        let listed = |jobs: &[v1::JobSummary]| job_table(jobs, 2, 61_000, &OutputStyle::plain(120));
         assert!(!listed(&[job()]).contains("priority"));
         let urgent = v1::JobSummary { priority: 5, ..job() };
         let both = listed(&[job(), urgent]);
@@ -275,15 +275,15 @@ mod tests {
     }
 
     #[test]
-    fn a_card_puts_the_error_on_top() {
+    fn job_details_start_with_the_error() {
         let failed = v1::JobSummary { state: "failed".into(), error: "shard 7 failed".into(), ended_ms: 9_000, ..job() };
-        let text = job_card(&failed, None, 61_000, &Look::plain(80));
+        let text = job_card(&failed, None, 61_000, &OutputStyle::plain(80));
         assert!(text.starts_with("FAIL shard 7 failed\n"), "{text}");
         assert!(text.contains("after 2.0 s in the queue") && text.contains("after 6.0 s"), "{text}");
     }
 
     #[test]
-    fn log_lines_read_as_sentences() {
+    fn formats_log_lines() {
         let line = v1::LogLine {
             time_ms: 0,
             level: "warn".into(),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn estimates_say_what_matters() {
+    fn estimate_describes_size_and_memory() {
         let estimate = v1::JobEstimate { rows: 2_000_000, units: 20, shards: 31, encoded_bytes: 3 << 30, ..Default::default() };
         let none = estimate_text(&estimate);
         assert!(none.contains("2,000,000 rows") && none.ends_with("so the job will wait"), "{none}");

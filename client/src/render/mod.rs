@@ -2,15 +2,15 @@
 //!
 //! Every renderer except [`progress`] is a pure function from values to a string.
 
-pub mod at_work;
+pub mod analysis;
 mod checks;
 mod classes;
-pub mod compared;
+pub mod comparison;
 pub mod escape;
-pub mod findings;
 pub mod format;
 pub mod jobs;
 pub mod models;
+pub mod monitoring;
 pub mod plot;
 mod profile;
 pub mod progress;
@@ -26,11 +26,11 @@ use std::io::IsTerminal;
 
 use self::escape::escape_message;
 pub use self::models::{model_card, models_table};
-pub use self::progress::{Phase, Progress};
+pub use self::progress::{PhaseTracker, ProgressReporter};
 pub use self::report::job_result;
 pub use self::rows::rows_table;
-pub use self::tables::{Align, facts, table};
-pub use self::timing::{conclusion, timing};
+pub use self::tables::{ColumnAlign, key_value_list, table};
+pub use self::timing::{bottleneck_summary, timing};
 #[cfg(test)]
 pub(crate) use self::value::parse_result;
 
@@ -42,7 +42,7 @@ const RESET: &str = "\u{1b}[0m";
 
 /// The width and capabilities of the terminal, file or pipe that output is rendered for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
+pub struct OutputStyle {
     /// Available width in characters, at least 40.
     pub width: usize,
     /// Whether to use ASCII instead of Unicode bars and symbols. Set when the output is not a terminal.
@@ -51,7 +51,7 @@ pub struct Look {
     pub color: bool,
 }
 
-impl Look {
+impl OutputStyle {
     /// Detects the style of stdout from its width, whether it is a terminal, and `NO_COLOR`.
     pub fn stdout() -> Self {
         let terminal = std::io::stdout().is_terminal();
@@ -82,11 +82,11 @@ impl Look {
     }
 
     /// Returns the symbol for a pass, a warning or a failure.
-    fn mark(&self, mark: Mark) -> String {
+    fn mark(&self, mark: StatusMark) -> String {
         let (plain, sign, code) = match mark {
-            Mark::Good => ("ok  ", "✓", GREEN),
-            Mark::Warn => ("warn", "!", YELLOW),
-            Mark::Bad => ("FAIL", "✗", RED),
+            StatusMark::Pass => ("ok  ", "✓", GREEN),
+            StatusMark::Warn => ("warn", "!", YELLOW),
+            StatusMark::Fail => ("FAIL", "✗", RED),
         };
         if self.plain { plain.to_owned() } else { self.paint(sign, code) }
     }
@@ -94,10 +94,10 @@ impl Look {
 
 /// The status symbol at the start of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mark {
-    Good,
+enum StatusMark {
+    Pass,
     Warn,
-    Bad,
+    Fail,
 }
 
 /// Wraps `text` at spaces so that no line is wider than `width`.
@@ -137,10 +137,10 @@ mod tests {
     }
 
     #[test]
-    fn colors_only_where_asked() {
-        assert_eq!(Look::terminal(80).bold("x"), "x");
-        assert_eq!(Look { color: true, ..Look::terminal(80) }.bold("x"), "\u{1b}[1mx\u{1b}[0m");
-        assert_eq!(Look::plain(80).mark(Mark::Bad), "FAIL");
-        assert_eq!(Look::terminal(80).mark(Mark::Good), "✓");
+    fn colors_are_used_only_when_enabled() {
+        assert_eq!(OutputStyle::terminal(80).bold("x"), "x");
+        assert_eq!(OutputStyle { color: true, ..OutputStyle::terminal(80) }.bold("x"), "\u{1b}[1mx\u{1b}[0m");
+        assert_eq!(OutputStyle::plain(80).mark(StatusMark::Fail), "FAIL");
+        assert_eq!(OutputStyle::terminal(80).mark(StatusMark::Pass), "✓");
     }
 }

@@ -3,26 +3,26 @@
 use serde_json::Value;
 use sheaf_records::job_result::JobResult;
 
-use super::tables::{self, Align};
+use super::tables::{self, ColumnAlign};
 use super::value::{count, entries, list, number, shown, text};
-use super::{Look, classes, format, plot, profile, report};
+use super::{OutputStyle, classes, format, plot, profile, report};
 
 /// Maximum number of features in a table of coefficients, importances or cluster centers.
-const COEFFICIENTS: usize = 25;
+const MAX_FEATURES: usize = 25;
 
 /// Renders the output of `sheaf models list`, with one row per manifest. The output ends with a newline.
-pub fn models_table(models: &[Value], look: &Look) -> String {
+pub fn models_table(models: &[Value], look: &OutputStyle) -> String {
     if models.is_empty() {
         return "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n".to_owned();
     }
     // Omit columns in a narrow terminal instead of breaking words across lines.
     let (wide, narrow) = (look.width >= 110, look.width < 80);
-    let mut columns = vec![("model", Align::Left), ("version", Align::Right), ("aliases", Align::Left)];
-    columns.extend((!narrow).then_some(("algorithm", Align::Left)));
+    let mut columns = vec![("model", ColumnAlign::Left), ("version", ColumnAlign::Right), ("aliases", ColumnAlign::Left)];
+    columns.extend((!narrow).then_some(("algorithm", ColumnAlign::Left)));
     let is_measured = look.width >= 60 && models.iter().any(|model| main_metric(model).is_some());
-    columns.extend(is_measured.then_some(("metric", Align::Left)));
-    columns.push(("created", Align::Whole));
-    columns.extend(wide.then_some(("sha256", Align::Whole)));
+    columns.extend(is_measured.then_some(("metric", ColumnAlign::Left)));
+    columns.push(("created", ColumnAlign::NoWrap));
+    columns.extend(wide.then_some(("sha256", ColumnAlign::NoWrap)));
     let cell = |model: &Value, key: &str| model.get(key).map_or_else(|| "-".to_owned(), shown);
     let start = |text: String, length: usize| text.chars().take(length).collect::<String>();
     let row = |model: &Value| {
@@ -43,7 +43,9 @@ pub fn models_table(models: &[Value], look: &Look) -> String {
 fn main_metric(model: &Value) -> Option<String> {
     let segment = ["test", "validation", "train"].into_iter().find(|segment| model["metrics"].get(segment).is_some())?;
     let train = serde_json::from_value(model["job"]["train"].clone()).ok();
-    let usual = train.map(|train| sheaf_learn::metrics::usual(sheaf_coordinator::validate::task_of(&train))).unwrap_or_default();
+    let usual = train
+        .map(|train| sheaf_learn::metrics::default_metric_names(sheaf_coordinator::validate::task_of(&train)))
+        .unwrap_or_default();
     let mut names = list(&model["job"]["evaluate"], "metrics").iter().filter_map(Value::as_str).chain(usual);
     names.find_map(|name| Some(format!("{segment} {name} {}", format::number(number(&model["metrics"][segment], name)?))))
 }
@@ -55,38 +57,38 @@ fn main_metric(model: &Value) -> Option<String> {
 /// * identity: `name`, `version`, `aliases`, `algorithm`, `parameters`, `created`, `sha256`
 /// * evaluation: `metrics` and `rows` by data split, `classes` and `confusion` (see [`super::classes`])
 /// * fitted values: `intercept`, `coefficients`, `standard_errors`, `centres`, `importances`
-/// * training data: `profile` (see [`super::profile`])
+/// * training data: `profile` (see [`super::profile_table`])
 /// * lineage: `job_id`, `job`, `data_fingerprint`, `numeric_version`, `code_version`, `artifact`
-pub fn model_card(manifest: &Value, result: &JobResult, look: &Look) -> String {
+pub fn model_card(manifest: &Value, result: &JobResult, look: &OutputStyle) -> String {
     let name = manifest.get("name").map_or_else(|| "model".to_owned(), shown);
     let version = manifest.get("version").map(|v| format!("@{}", shown(v))).unwrap_or_default();
-    let title = format!("{}\n{}", look.bold(&format!("{name}{version}")), facts(manifest, result, look));
+    let title = format!("{}\n{}", look.bold(&format!("{name}{version}")), model_properties(manifest, result, look));
     let metrics = report::tabulate_metrics(result, look);
-    let (measures, confusion) = (classes::measures(result, look), classes::confusion(result, look));
+    let (measures, confusion) = (classes::per_class_metrics(result, look), classes::confusion_matrix(result, look));
     let sections = [
         Some(title),
-        super::findings::leaderboard(result).map(|sheet| sheet.text(look)),
+        super::analysis::leaderboard(result).map(|sheet| sheet.render(look)),
         metrics,
         measures,
         confusion,
-        coefficients(manifest, look),
-        centres(manifest, look),
-        importances(manifest, look),
-        profile::profile(manifest, look),
-        lineage(manifest, result, look),
+        coefficients_table(manifest, look),
+        cluster_centers(manifest, look),
+        importances_table(manifest, look),
+        profile::profile_table(manifest, look),
+        lineage_section(manifest, result, look),
     ];
     sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
-fn facts(manifest: &Value, result: &JobResult, look: &Look) -> String {
-    let mut facts = named(manifest, &["algorithm", "created"]);
+fn model_properties(manifest: &Value, result: &JobResult, look: &OutputStyle) -> String {
+    let mut facts = labeled_values(manifest, &["algorithm", "created"]);
     if let Some(sha256) = text(manifest, "sha256") {
-        facts.push(("sha256".to_owned(), report::fitting_hash(sha256, look.width.saturating_sub(14))));
+        facts.push(("sha256".to_owned(), report::abbreviate_hash(sha256, look.width.saturating_sub(14))));
     }
-    let params = manifest.get("parameters").filter(|p| p.is_object()).map(exact).filter(|p| !p.is_empty());
+    let params = manifest.get("parameters").filter(|p| p.is_object()).map(format_exact).filter(|p| !p.is_empty());
     facts.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
-    facts.extend(classes::names(result).map(|names| ("classes".to_owned(), names)));
-    facts.extend(super::findings::decision(result));
+    facts.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
+    facts.extend(super::analysis::decision_properties(result));
     let aliases: Vec<String> = list(manifest, "aliases").iter().map(shown).collect();
     if !aliases.is_empty() {
         facts.push(("aliases".to_owned(), aliases.join(", ")));
@@ -95,40 +97,40 @@ fn facts(manifest: &Value, result: &JobResult, look: &Look) -> String {
         let size = count(export, "bytes").map(format::bytes).unwrap_or_default();
         facts.push((name.to_owned(), format!("{} ({size})", text(export, "file").unwrap_or_default())));
     }
-    tables::facts(&facts, look)
+    tables::key_value_list(&facts, look)
 }
 
 /// Returns a label and a formatted value for each of `keys` that is present and not null.
-fn named(value: &Value, keys: &[&str]) -> Vec<(String, String)> {
-    let there = |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), exact(v)));
+fn labeled_values(value: &Value, keys: &[&str]) -> Vec<(String, String)> {
+    let there = |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), format_exact(v)));
     keys.iter().filter_map(there).collect()
 }
 
 /// Formats a value without rounding. An object is written as in a job file, without the outer braces.
-fn exact(value: &Value) -> String {
+fn format_exact(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Object(map) => entries_of(map),
-        other => flow(other),
+        Value::Object(map) => format_entries(map),
+        other => to_yaml_flow(other),
     }
 }
 
-fn entries_of(map: &serde_json::Map<String, Value>) -> String {
-    map.iter().map(|(key, value)| format!("{}: {}", word(key), flow(value))).collect::<Vec<_>>().join(", ")
+fn format_entries(map: &serde_json::Map<String, Value>) -> String {
+    map.iter().map(|(key, value)| format!("{}: {}", to_yaml_scalar(key), to_yaml_flow(value))).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a value on one line in YAML flow style.
-fn flow(value: &Value) -> String {
+fn to_yaml_flow(value: &Value) -> String {
     match value {
-        Value::String(text) => word(text),
-        Value::Array(items) => format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", ")),
-        Value::Object(map) => format!("{{{}}}", entries_of(map)),
+        Value::String(text) => to_yaml_scalar(text),
+        Value::Array(items) => format!("[{}]", items.iter().map(to_yaml_flow).collect::<Vec<_>>().join(", ")),
+        Value::Object(map) => format!("{{{}}}", format_entries(map)),
         other => other.to_string(),
     }
 }
 
 /// Formats a string as a YAML scalar, quoting it if YAML might parse it as something else.
-fn word(text: &str) -> String {
+fn to_yaml_scalar(text: &str) -> String {
     let plain = text.starts_with(|c: char| c.is_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
         && !matches!(text, "true" | "false" | "null" | "True" | "False" | "Null" | "TRUE" | "FALSE" | "NULL");
@@ -138,7 +140,7 @@ fn word(text: &str) -> String {
 /// Renders the cluster centers with one row per feature.
 ///
 /// Features whose values differ most between the centers, relative to their magnitude, come first.
-fn centres(manifest: &Value, look: &Look) -> Option<String> {
+fn cluster_centers(manifest: &Value, look: &OutputStyle) -> Option<String> {
     let clusters = manifest.get("centres")?.as_array().filter(|clusters| !clusters.is_empty())?;
     let value = |cluster: &Value, name: &str| number(cluster, name).unwrap_or(f64::NAN);
     let spread = |name: &str| {
@@ -150,22 +152,23 @@ fn centres(manifest: &Value, look: &Look) -> Option<String> {
     names.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
     let shown = clusters.len().min((look.width.saturating_sub(20) / 11).max(1));
     let heads: Vec<String> = (0..shown).map(|cluster| format!("cluster {cluster}")).collect();
-    let columns: Vec<(&str, Align)> =
-        std::iter::once(("feature", Align::Left)).chain(heads.iter().map(|head| (head.as_str(), Align::Right))).collect();
+    let columns: Vec<(&str, ColumnAlign)> = std::iter::once(("feature", ColumnAlign::Left))
+        .chain(heads.iter().map(|head| (head.as_str(), ColumnAlign::Right)))
+        .collect();
     let row = |name: &String| -> Vec<String> {
         let values = clusters[..shown].iter().map(|cluster| format::number(value(cluster, name)));
         std::iter::once(name.clone()).chain(values).collect()
     };
-    let rows: Vec<Vec<String>> = names.iter().take(COEFFICIENTS).map(|(name, _)| row(name)).collect();
+    let rows: Vec<Vec<String>> = names.iter().take(MAX_FEATURES).map(|(name, _)| row(name)).collect();
     let mut text = tables::table(look, &columns, &rows);
-    if shown < clusters.len() || names.len() > COEFFICIENTS {
+    if shown < clusters.len() || names.len() > MAX_FEATURES {
         text += &format!("  {} clusters, {} features; use -o json to see all\n", clusters.len(), names.len());
     }
     Some(text)
 }
 
 /// Renders the intercept and the largest coefficients by absolute value. Ties are ordered by name.
-fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
+fn coefficients_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
     let mut found: Vec<(&str, f64)> =
         entries(manifest, "coefficients").into_iter().filter_map(|(name, v)| Some((name, v.as_f64()?))).collect();
     if found.is_empty() {
@@ -174,11 +177,11 @@ fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
     found.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
     let largest = found[0].1.abs();
     let errors = manifest.get("standard_errors").filter(|e| e.is_object());
-    let mut columns = vec![("feature", Align::Left), ("coefficient", Align::Right)];
+    let mut columns = vec![("feature", ColumnAlign::Left), ("coefficient", ColumnAlign::Right)];
     if errors.is_some() {
-        columns.push(("std. error", Align::Right));
+        columns.push(("std. error", ColumnAlign::Right));
     }
-    columns.push(("", Align::Whole));
+    columns.push(("", ColumnAlign::NoWrap));
     let row = |name: &str, value: f64, share: f64| {
         let mut cells = vec![name.to_owned(), format::number(value)];
         if let Some(errors) = errors {
@@ -190,10 +193,10 @@ fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
     let mut rows: Vec<Vec<String>> =
         number(manifest, "intercept").map(|value| row("(intercept)", value, 0.0)).into_iter().collect();
     let share = |value: f64| if largest > 0.0 { value.abs() / largest } else { 0.0 };
-    rows.extend(found.iter().take(COEFFICIENTS).map(|(name, value)| row(name, *value, share(*value))));
+    rows.extend(found.iter().take(MAX_FEATURES).map(|(name, value)| row(name, *value, share(*value))));
     let mut text = tables::table(look, &columns, &rows);
-    if found.len() > COEFFICIENTS {
-        let more = format::count((found.len() - COEFFICIENTS) as u64);
+    if found.len() > MAX_FEATURES {
+        let more = format::count((found.len() - MAX_FEATURES) as u64);
         text += &format!("  and {more} smaller; use -o json to see all\n");
     }
     Some(text)
@@ -201,7 +204,7 @@ fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
 
 /// Renders the features with the highest gain importance, each as a percentage of the total gain. Ties are ordered by
 /// name.
-fn importances(manifest: &Value, look: &Look) -> Option<String> {
+fn importances_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
     let gain = |(name, value)| Some((name, value, number(value, "gain")?));
     let mut found: Vec<(&str, &Value, f64)> = entries(manifest, "importances").into_iter().filter_map(gain).collect();
     let all: f64 = found.iter().map(|(_, _, gain)| gain).sum();
@@ -216,18 +219,19 @@ fn importances(manifest: &Value, look: &Look) -> Option<String> {
         let bar = plot::bar(share(*gain, largest), (look.width / 5).min(16), look);
         vec![(*name).to_owned(), format!("{:.1} %", 100.0 * share(*gain, all)), splits, bar]
     };
-    let columns = [("feature", Align::Left), ("gain", Align::Right), ("splits", Align::Right), ("", Align::Whole)];
-    let rows: Vec<Vec<String>> = found.iter().take(COEFFICIENTS).map(row).collect();
+    let columns =
+        [("feature", ColumnAlign::Left), ("gain", ColumnAlign::Right), ("splits", ColumnAlign::Right), ("", ColumnAlign::NoWrap)];
+    let rows: Vec<Vec<String>> = found.iter().take(MAX_FEATURES).map(row).collect();
     let mut text = tables::table(look, &columns, &rows);
-    if found.len() > COEFFICIENTS {
-        let more = format::count((found.len() - COEFFICIENTS) as u64);
+    if found.len() > MAX_FEATURES {
+        let more = format::count((found.len() - MAX_FEATURES) as u64);
         text += &format!("  and {more} smaller; use -o json to see all\n");
     }
     Some(text)
 }
 
 /// Returns the lineage entry for the model that training was warm-started from.
-fn continued(earlier: &Value) -> Option<(String, String)> {
+fn warm_start_property(earlier: &Value) -> Option<(String, String)> {
     let name = match (text(earlier, "name"), count(earlier, "version")) {
         (Some(name), Some(version)) => format!("{name}@{version}"),
         _ => text(earlier, "reference")?.to_owned(),
@@ -237,18 +241,18 @@ fn continued(earlier: &Value) -> Option<(String, String)> {
 }
 
 /// Renders the `lineage` section.
-fn lineage(manifest: &Value, result: &JobResult, look: &Look) -> Option<String> {
-    let mut facts = origin(manifest, result);
+fn lineage_section(manifest: &Value, result: &JobResult, look: &OutputStyle) -> Option<String> {
+    let mut facts = lineage_properties(manifest, result);
     for (_, value) in facts.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
-        *value = report::fitting_hash(value, look.width.saturating_sub(24));
+        *value = report::abbreviate_hash(value, look.width.saturating_sub(24));
     }
-    (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::facts(&facts, look)))
+    (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::key_value_list(&facts, look)))
 }
 
 /// Returns a model's lineage as pairs of label and value: its job, its data and its parent models.
-pub fn origin(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
-    let mut facts = named(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
-    facts.extend(manifest.get("warm_start").and_then(continued));
+pub fn lineage_properties(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
+    let mut facts = labeled_values(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
+    facts.extend(manifest.get("warm_start").and_then(warm_start_property));
     facts.extend(
         list(manifest, "parents").iter().filter_map(|parent| {
             Some(("replaces".to_owned(), format!("{} as {}", text(parent, "model")?, text(parent, "alias")?)))
@@ -256,7 +260,7 @@ pub fn origin(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
     );
     facts.extend(result.trigger.clone().map(|trigger| ("trigger".to_owned(), trigger)));
     if let Some(job) = manifest.get("job") {
-        facts.extend(named(job, &["seed", "split"]));
+        facts.extend(labeled_values(job, &["seed", "split"]));
         let tables = list(job, "tables").iter();
         facts.extend(tables.filter_map(|t| Some((format!("table {}", text(t, "name")?), text(t, "path")?.to_owned()))));
         let steps = list(job, "features").iter().filter_map(|step| text(step, "id"));

@@ -1,13 +1,13 @@
 //! Text charts: horizontal bars and sparklines.
 
-use super::Look;
+use super::OutputStyle;
 
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const PLAIN_LEVELS: [char; 8] = ['_', '.', '-', '~', '=', '+', '*', '#'];
 
 /// Returns a bar that fills the fraction `share` (0 to 1) of `width` columns. Any positive fraction is visible.
-pub fn bar(share: f64, width: usize, look: &Look) -> String {
+pub fn bar(share: f64, width: usize, look: &OutputStyle) -> String {
     let share = if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 };
     if look.plain {
         let full = (share * width as f64).round() as usize;
@@ -21,7 +21,7 @@ pub fn bar(share: f64, width: usize, look: &Look) -> String {
 /// Returns a sparkline of at most `width` columns, scaled between the minimum and maximum of `values`.
 ///
 /// Longer inputs are sampled evenly from the first value to the last. Non-finite values are drawn as spaces.
-pub fn curve(values: &[f64], width: usize, look: &Look) -> String {
+pub fn sparkline(values: &[f64], width: usize, look: &OutputStyle) -> String {
     let columns = values.len().min(width);
     let finite = || values.iter().copied().filter(|v| v.is_finite());
     let (low, high) = (finite().fold(f64::INFINITY, f64::min), finite().fold(f64::NEG_INFINITY, f64::max));
@@ -40,8 +40,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars() {
-        let (terminal, plain) = (Look::terminal(80), Look::plain(80));
+    fn draws_bars() {
+        let (terminal, plain) = (OutputStyle::terminal(80), OutputStyle::plain(80));
         assert_eq!(bar(0.5, 10, &terminal), "█████");
         assert_eq!(bar(0.4375, 4, &terminal), "█▊");
         assert_eq!(bar(1e-6, 10, &terminal), "▏");
@@ -53,12 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn curves() {
-        let terminal = Look::terminal(80);
-        assert_eq!(curve(&[8.0, 7.0, 6.0, 5.0, 4.0, 3.0, 2.0, 1.0], 80, &terminal), "█▇▆▅▄▃▂▁");
-        assert_eq!(curve(&[8.0, 7.0, 6.0, 5.0, 4.0, 3.0, 2.0, 1.0], 4, &terminal), "█▆▄▁");
-        assert_eq!(curve(&[1.0, f64::NAN, 0.0], 80, &Look::plain(80)), "# _");
-        assert_eq!(curve(&[0.5, 0.5], 80, &terminal), "▁▁");
-        assert_eq!(curve(&[], 80, &terminal), "");
+    fn draws_sparklines() {
+        let terminal = OutputStyle::terminal(80);
+        assert_eq!(sparkline(&[8.0, 7.0, 6.0, 5.0, 4.0, 3.0, 2.0, 1.0], 80, &terminal), "█▇▆▅▄▃▂▁");
+        assert_eq!(sparkline(&[8.0, 7.0, 6.0, 5.0, 4.0, 3.0, 2.0, 1.0], 4, &terminal), "█▆▄▁");
+        assert_eq!(sparkline(&[1.0, f64::NAN, 0.0], 80, &OutputStyle::plain(80)), "# _");
+        assert_eq!(sparkline(&[0.5, 0.5], 80, &terminal), "▁▁");
+        assert_eq!(sparkline(&[], 80, &terminal), "");
     }
 }

@@ -2,73 +2,80 @@
 
 use serde_json::Value;
 
-use super::tables::{self, Align};
+use super::tables::{self, ColumnAlign};
 use super::value::{count, list, text};
-use super::{Look, format};
+use super::{OutputStyle, format};
 
 /// Maximum number of input columns, and of prediction columns, that are shown.
-const COLUMNS: usize = 25;
+const MAX_COLUMNS: usize = 25;
 /// A numeric column with at most this many distinct values shows its most frequent values instead of quantiles.
-const FEW: u64 = 6;
+const LOW_CARDINALITY: u64 = 6;
 /// Maximum number of most frequent values that are shown.
-const SHOWN: usize = 3;
+const MAX_TOP_VALUES: usize = 3;
 
 /// Renders the training data profile in a manifest's `profile` key: the prepared columns, then the predictions.
-pub fn profile(manifest: &Value, look: &Look) -> Option<String> {
+pub fn profile_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
     let profile = manifest.get("profile")?;
     let (columns, predictions) = (list(profile, "columns"), list(profile, "predictions"));
-    let of = |column: &Value| row(profile, column, look);
-    let rows: Vec<Vec<String>> = columns.iter().take(COLUMNS).chain(predictions.iter().take(COLUMNS)).map(of).collect();
-    let header =
-        [("training data", Align::Left), ("missing", Align::Right), ("distinct", Align::Right), ("p5 .. p50 .. p95, or top values", Align::Left)];
+    let of = |column: &Value| profile_row(profile, column, look);
+    let rows: Vec<Vec<String>> = columns.iter().take(MAX_COLUMNS).chain(predictions.iter().take(MAX_COLUMNS)).map(of).collect();
+    let header = [
+        ("training data", ColumnAlign::Left),
+        ("missing", ColumnAlign::Right),
+        ("distinct", ColumnAlign::Right),
+        ("p5 .. p50 .. p95, or top values", ColumnAlign::Left),
+    ];
     let mut shown = (!rows.is_empty()).then(|| tables::table(look, &header, &rows))?;
-    let more = columns.len().saturating_sub(COLUMNS) + predictions.len().saturating_sub(COLUMNS);
+    let more = columns.len().saturating_sub(MAX_COLUMNS) + predictions.len().saturating_sub(MAX_COLUMNS);
     if more > 0 {
         shown += &format!("  and {} more; use -o json to see all\n", format::count(more as u64));
     }
     Some(shown)
 }
 
-fn row(profile: &Value, column: &Value, look: &Look) -> Vec<String> {
+fn profile_row(profile: &Value, column: &Value, look: &OutputStyle) -> Vec<String> {
     let (rows, missing) = (count(column, "rows").unwrap_or(0), count(column, "missing").unwrap_or(0));
     let distinct = count(column, "distinct").unwrap_or(0);
     let about = if column.get("exact").and_then(Value::as_bool) == Some(false) { "~" } else { "" };
-    let ranged = column.get("numbers").filter(|_| distinct > FEW).and_then(|numbers| range(profile, column, numbers, look));
+    let ranged = column
+        .get("numbers")
+        .filter(|_| distinct > LOW_CARDINALITY)
+        .and_then(|numbers| format_quantiles(profile, column, numbers, look));
     vec![
         text(column, "name").unwrap_or_default().to_owned(),
         format::percent(missing as f64 / rows.max(1) as f64),
         format!("{about}{}", format::count(distinct)),
-        ranged.unwrap_or_else(|| frequent(column)),
+        ranged.unwrap_or_else(|| format_top_values(column)),
     ]
 }
 
 /// Formats the 5th percentile, the median and the 95th percentile.
-fn range(profile: &Value, column: &Value, numbers: &Value, look: &Look) -> Option<String> {
+fn format_quantiles(profile: &Value, column: &Value, numbers: &Value, look: &OutputStyle) -> Option<String> {
     let probabilities = list(profile, "probabilities");
     let quantile = |probability: f64| {
         let at = probabilities.iter().position(|p| p.as_f64() == Some(probability))?;
-        Some(shown(list(numbers, "quantiles").get(at)?.as_f64()?, column))
+        Some(format_typed_value(list(numbers, "quantiles").get(at)?.as_f64()?, column))
     };
     let dots = if look.plain { ".." } else { "…" };
     Some([quantile(0.05)?, quantile(0.5)?, quantile(0.95)?].join(&format!(" {dots} ")))
 }
 
 /// Formats the most frequent values, each with its percentage of the sampled rows.
-fn frequent(column: &Value) -> String {
+fn format_top_values(column: &Value) -> String {
     let sampled = count(column, "sampled").unwrap_or(0).max(1) as f64;
     let one = |value: &Value| {
         let share = format::percent(count(value, "rows").unwrap_or(0) as f64 / sampled);
         let name = value.get("value").map(|value| match value.as_f64() {
-            Some(number) => shown(number, column),
+            Some(number) => format_typed_value(number, column),
             None => super::value::shown(value),
         });
         format!("{} {share}", name.unwrap_or_default())
     };
-    list(column, "top").iter().take(SHOWN).map(one).collect::<Vec<_>>().join(", ")
+    list(column, "top").iter().take(MAX_TOP_VALUES).map(one).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a numeric statistic according to the column's type: as a boolean, a date or a number.
-fn shown(value: f64, column: &Value) -> String {
+fn format_typed_value(value: f64, column: &Value) -> String {
     let date = |seconds: f64| chrono::DateTime::from_timestamp(seconds as i64, 0).map(|at| at.format("%Y-%m-%d").to_string());
     let known = match text(column, "type") {
         Some("bool") => Some((value != 0.0).to_string()),
@@ -87,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_column_is_a_line() {
+    fn renders_one_line_per_column() {
         let numbers = |low: f64| json!({"quantiles": [low, 2.0, 1234.5678]});
         let manifest = json!({"profile": {
             "probabilities": [0.05, 0.5, 0.95],
@@ -111,8 +118,8 @@ mod tests {
             " category            0 %          9   grocery 31 %, fuel 12 %, travel 9.9 %\n",
             " night               0 %          2   false 90 %, true 10 %\n",
         );
-        let found = profile(&manifest, &Look::plain(80)).unwrap_or_default();
+        let found = profile_table(&manifest, &OutputStyle::plain(80)).unwrap_or_default();
         assert_eq!(found, expected, "\n{found}");
-        assert_eq!(profile(&json!({}), &Look::plain(80)), None);
+        assert_eq!(profile_table(&json!({}), &OutputStyle::plain(80)), None);
     }
 }

@@ -4,8 +4,8 @@
 //! Progress is never written to stdout.
 
 #[cfg(test)]
-pub mod caught;
-mod told;
+pub mod capture;
+mod json_events;
 
 use std::io::{IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,43 +14,43 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
 use super::escape::{escape_message, escape_value};
-use super::{Look, format, plot};
+use super::{OutputStyle, format, plot};
 
 /// Minimum interval between two log lines of a phase.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The shorter minimum interval that applies at training steps 1, 2, 4, 8 and so on.
-const STEP_LINE_EVERY: Duration = Duration::from_secs(1);
+const STEP_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum interval between two JSON events of a phase.
-const OBJECT_EVERY: Duration = Duration::from_millis(100);
+const JSON_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The environment variable that selects JSON Lines output when it is set to `json`.
-const FORM_VARIABLE: &str = "SHEAF_PROGRESS";
+const FORMAT_VARIABLE: &str = "SHEAF_PROGRESS";
 
 /// Minimum and maximum width of a progress bar.
-const BAR: (usize, usize) = (8, 28);
+const BAR_WIDTH: (usize, usize) = (8, 28);
 
 /// Reports the progress of a command. Clones write to the same destination.
 #[derive(Clone)]
-pub struct Progress(Output);
+pub struct ProgressReporter(ProgressOutput);
 
 #[derive(Clone)]
-enum Output {
+enum ProgressOutput {
     Bars(MultiProgress),
     Lines(Arc<Mutex<Box<dyn Write + Send>>>),
-    Objects(Arc<Mutex<Box<dyn Write + Send>>>),
+    JsonLines(Arc<Mutex<Box<dyn Write + Send>>>),
     Quiet,
 }
 
-impl Progress {
+impl ProgressReporter {
     /// Creates a reporter for stderr: JSON Lines if `SHEAF_PROGRESS=json`, bars in a terminal, and plain lines
     /// otherwise.
     pub fn stderr() -> Self {
-        if std::env::var(FORM_VARIABLE).is_ok_and(|form| form == "json") {
-            Self::objects(Box::new(std::io::stderr()))
+        if std::env::var(FORMAT_VARIABLE).is_ok_and(|form| form == "json") {
+            Self::json_lines(Box::new(std::io::stderr()))
         } else if std::io::stderr().is_terminal() {
-            Self(Output::Bars(MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(8))))
+            Self(ProgressOutput::Bars(MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(8))))
         } else {
             Self::lines(Box::new(std::io::stderr()))
         }
@@ -58,43 +58,43 @@ impl Progress {
 
     /// Creates a reporter that writes plain lines. Write errors are ignored.
     pub fn lines(writer: Box<dyn Write + Send>) -> Self {
-        Self(Output::Lines(Arc::new(Mutex::new(writer))))
+        Self(ProgressOutput::Lines(Arc::new(Mutex::new(writer))))
     }
 
     /// Creates a reporter that writes one JSON object per line, for programs that display progress themselves.
-    pub fn objects(writer: Box<dyn Write + Send>) -> Self {
-        Self(Output::Objects(Arc::new(Mutex::new(writer))))
+    pub fn json_lines(writer: Box<dyn Write + Send>) -> Self {
+        Self(ProgressOutput::JsonLines(Arc::new(Mutex::new(writer))))
     }
 
     /// Creates a reporter that writes nothing (`--quiet`).
     pub fn quiet() -> Self {
-        Self(Output::Quiet)
+        Self(ProgressOutput::Quiet)
     }
 
     /// Starts a phase. `total` is the amount of work, if known, counted in `unit` (such as `rows` or `steps`).
-    pub fn phase(&self, name: &str, total: Option<u64>, unit: &'static str) -> Phase {
-        let state = Arc::new(Mutex::new(State { total, ..State::default() }));
-        let inner = Inner { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
+    pub fn phase(&self, name: &str, total: Option<u64>, unit: &'static str) -> PhaseTracker {
+        let state = Arc::new(Mutex::new(PhaseState { total, ..PhaseState::default() }));
+        let inner = PhaseInfo { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
         let bar = match &self.0 {
-            Output::Bars(bars) => Some(bars.add(new_bar(&inner, &state))),
-            Output::Lines(_) | Output::Quiet => None,
-            Output::Objects(writer) => {
-                write_line(writer, &told::running(&inner, &lock(&state)));
+            ProgressOutput::Bars(bars) => Some(bars.add(new_bar(&inner, &state))),
+            ProgressOutput::Lines(_) | ProgressOutput::Quiet => None,
+            ProgressOutput::JsonLines(writer) => {
+                write_line(writer, &json_events::running(&inner, &lock(&state)));
                 None
             }
         };
         bar.iter().for_each(|bar| bar.enable_steady_tick(Duration::from_millis(200)));
-        Phase { inner, bar, state }
+        PhaseTracker { inner, bar, state }
     }
 
     /// Prints a message, such as a warning, without disturbing the progress bars.
     pub fn note(&self, text: &str) {
         match &self.0 {
             // A closed terminal must not stop the job.
-            Output::Bars(bars) => drop(bars.println(escape_message(text))),
-            Output::Lines(writer) => write_line(writer, &escape_message(text)),
-            Output::Objects(writer) => write_line(writer, &told::note(text)),
-            Output::Quiet => {}
+            ProgressOutput::Bars(bars) => drop(bars.println(escape_message(text))),
+            ProgressOutput::Lines(writer) => write_line(writer, &escape_message(text)),
+            ProgressOutput::JsonLines(writer) => write_line(writer, &json_events::note(text)),
+            ProgressOutput::Quiet => {}
         }
     }
 }
@@ -102,23 +102,23 @@ impl Progress {
 /// Tracks the progress of one phase, and can be updated from any thread.
 ///
 /// If it is dropped without [`PhaseTracker::finish`], the phase is reported as interrupted.
-pub struct Phase {
-    inner: Inner,
+pub struct PhaseTracker {
+    inner: PhaseInfo,
     bar: Option<ProgressBar>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<PhaseState>>,
 }
 
 /// The properties of a phase that do not change while it runs.
 #[derive(Clone)]
-struct Inner {
+struct PhaseInfo {
     name: String,
     unit: &'static str,
     started: Instant,
-    output: Output,
+    output: ProgressOutput,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-struct State {
+struct PhaseState {
     done: u64,
     total: Option<u64>,
     /// Number of rows in one pass over the data.
@@ -132,38 +132,38 @@ struct State {
     finished: bool,
 }
 
-impl State {
+impl PhaseState {
     /// Returns the total number of rows processed, counting each step as one pass over the data.
-    fn rows_in_all(&self) -> u64 {
+    fn rows_processed(&self) -> u64 {
         self.rows.saturating_mul(self.step.map_or(1, |(step, _)| step.max(1)))
     }
 }
 
-impl Phase {
+impl PhaseTracker {
     /// Adds `by` to the amount of completed work.
     pub fn advance(&self, by: u64) {
-        self.change(|state| state.done += by);
+        self.update(|state| state.done += by);
     }
 
     /// Sets the amount of completed work.
     pub fn set(&self, done: u64) {
-        self.change(|state| state.done = done);
+        self.update(|state| state.done = done);
     }
 
     /// Sets or changes the total amount of work.
     pub fn set_total(&self, total: u64) {
-        self.change(|state| state.total = Some(total));
+        self.update(|state| state.total = Some(total));
     }
 
     /// Sets the number of rows in one pass over the data and the number of participating workers.
     pub fn set_rows(&self, rows: u64, workers: u32) {
-        self.change(|state| (state.rows, state.workers) = (rows, workers));
+        self.update(|state| (state.rows, state.workers) = (rows, workers));
     }
 
     /// Records a completed training step and its loss. `rounds` counts the completed `trees` or `epochs` of learners
     /// that have them.
     pub fn step(&self, step: u64, loss: f64, rounds: Option<(u64, &'static str)>) {
-        self.change(|state| (state.step, state.rounds) = (Some((step, loss)), rounds));
+        self.update(|state| (state.step, state.rounds) = (Some((step, loss)), rounds));
     }
 
     /// Reports that the phase has finished.
@@ -171,7 +171,7 @@ impl Phase {
         let mut state = self.lock();
         state.finished = true;
         let line = match &self.inner.output {
-            Output::Objects(_) => told::finished(&self.inner, &state),
+            ProgressOutput::JsonLines(_) => json_events::finished(&self.inner, &state),
             _ => finished_line(&self.inner, &state, self.inner.started.elapsed().as_secs_f64()),
         };
         drop(state);
@@ -179,34 +179,34 @@ impl Phase {
     }
 
     /// Stops tracking the phase without reporting it as finished or interrupted.
-    pub fn leave(self) {
+    pub fn detach(self) {
         self.lock().finished = true;
-        if let (Output::Bars(bars), Some(bar)) = (&self.inner.output, &self.bar) {
+        if let (ProgressOutput::Bars(bars), Some(bar)) = (&self.inner.output, &self.bar) {
             bar.finish_and_clear();
             bars.remove(bar);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, PhaseState> {
         lock(&self.state)
     }
 
     /// Applies `change` to the state, and writes a log line or JSON event if enough time has passed since the last one.
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut PhaseState)) {
         let mut state = self.lock();
         let before = state.step;
         change(&mut state);
         let now = Instant::now();
-        if let Output::Objects(writer) = &self.inner.output
-            && state.last_line.is_none_or(|last| now - last >= OBJECT_EVERY)
+        if let ProgressOutput::JsonLines(writer) = &self.inner.output
+            && state.last_line.is_none_or(|last| now - last >= JSON_INTERVAL)
         {
             state.last_line = Some(now);
-            write_line(writer, &told::running(&self.inner, &state));
+            write_line(writer, &json_events::running(&self.inner, &state));
         }
-        let Output::Lines(writer) = &self.inner.output else { return };
+        let ProgressOutput::Lines(writer) = &self.inner.output else { return };
         let since = now - state.last_line.unwrap_or(self.inner.started);
         let told = state.step != before && state.step.is_some_and(|(step, _)| step.is_power_of_two());
-        if since >= LINE_EVERY || (told && since >= STEP_LINE_EVERY) {
+        if since >= LINE_INTERVAL || (told && since >= STEP_LINE_INTERVAL) {
             state.last_line = Some(now);
             write_line(writer, &running_line(&self.inner, &state, self.inner.started.elapsed().as_secs_f64()));
         }
@@ -215,7 +215,7 @@ impl Phase {
     /// Removes the progress bar, if any, and writes the final line of the phase.
     fn end(&self, line: &str) {
         match &self.inner.output {
-            Output::Bars(bars) => {
+            ProgressOutput::Bars(bars) => {
                 if let Some(bar) = &self.bar {
                     bar.finish_and_clear();
                     bars.remove(bar);
@@ -223,26 +223,26 @@ impl Phase {
                 // A closed terminal must not stop the job.
                 drop(bars.println(line));
             }
-            Output::Lines(writer) | Output::Objects(writer) => write_line(writer, line),
-            Output::Quiet => {}
+            ProgressOutput::Lines(writer) | ProgressOutput::JsonLines(writer) => write_line(writer, line),
+            ProgressOutput::Quiet => {}
         }
     }
 }
 
-impl Drop for Phase {
+impl Drop for PhaseTracker {
     fn drop(&mut self) {
         let state = self.lock().clone();
         if !state.finished {
             let seconds = self.inner.started.elapsed().as_secs_f64();
             self.end(&match &self.inner.output {
-                Output::Objects(_) => told::broken_off(&self.inner, &state),
+                ProgressOutput::JsonLines(_) => json_events::interrupted(&self.inner, &state),
                 _ => format!("{}: interrupted after {}", self.inner.name, format::seconds(seconds)),
             });
         }
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<PhaseState>) -> MutexGuard<'_, PhaseState> {
     // The counters remain usable even if another thread panicked while holding the lock.
     state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
@@ -253,35 +253,35 @@ fn write_line(writer: &Mutex<Box<dyn Write + Send>>, line: &str) {
     drop(writeln!(writer, "{line}").and_then(|()| writer.flush()));
 }
 
-fn step_text(state: &State) -> String {
+fn step_text(state: &PhaseState) -> String {
     let Some((step, loss)) = state.step else { return String::new() };
-    let done = state.rounds.map_or_else(|| format!("step {step}"), |(count, unit)| amount(count, unit));
+    let done = state.rounds.map_or_else(|| format!("step {step}"), |(count, unit)| pluralize(count, unit));
     format!("{done}, loss {}", format::number(loss))
 }
 
 /// Formats the log line of a running phase, such as `prepare: 250,000 of 1,000,000 rows (25 %), 310,000 rows/s` or
 /// `train: step 12, loss 0.0123, 20 steps/s`.
-fn running_line(phase: &Inner, state: &State, seconds: f64) -> String {
+fn running_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
     let amount = match state.total {
         _ if state.step.is_some() => step_text(state),
         Some(total) if total > 0 => {
             let share = format::percent(state.done.min(total) as f64 / total as f64);
             format!("{} of {} {} ({share})", format::count(state.done), format::count(total), phase.unit)
         }
-        _ if state.done > 0 => amount(state.done, phase.unit),
+        _ if state.done > 0 => pluralize(state.done, phase.unit),
         _ => return format!("{}: running", phase.name),
     };
     let line = with_rate(format!("{}: {amount}", phase.name), phase, state, seconds);
-    if state.workers > 0 { format!("{line}, {}", amount_of_workers(state.workers)) } else { line }
+    if state.workers > 0 { format!("{line}, {}", format_worker_count(state.workers)) } else { line }
 }
 
 /// Formats the log line of a finished phase, such as `prepare: done in 3.2 s, 1,000,000 rows, 310,000 rows/s`.
-fn finished_line(phase: &Inner, state: &State, seconds: f64) -> String {
+fn finished_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
     let line = format!("{}: done in {}", phase.name, format::seconds(seconds));
     match state.done {
         _ if state.step.is_some() => with_rate(format!("{line}, {}", step_text(state)), phase, state, seconds),
         0 => line,
-        done => with_rate(format!("{line}, {}", amount(done, phase.unit)), phase, state, seconds),
+        done => with_rate(format!("{line}, {}", pluralize(done, phase.unit)), phase, state, seconds),
     }
 }
 
@@ -289,45 +289,45 @@ fn finished_line(phase: &Inner, state: &State, seconds: f64) -> String {
 ///
 /// Training phases show trees, epochs or steps per second. Rows per second follow if the row count is known. A phase
 /// that has neither shows its own unit per second.
-fn with_rate(line: String, phase: &Inner, state: &State, seconds: f64) -> String {
+fn with_rate(line: String, phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
     let rate = match state.rounds.or(state.step.map(|(step, _)| (step, "steps"))) {
         Some((count, unit)) => format::rate(count, seconds, unit),
         None if state.done > 0 && state.rows == 0 => format::rate(state.done, seconds, phase.unit),
         None => String::new(),
     };
-    let rows = if state.rows > 0 { format::rate(state.rows_in_all(), seconds, "rows") } else { String::new() };
+    let rows = if state.rows > 0 { format::rate(state.rows_processed(), seconds, "rows") } else { String::new() };
     [line, rate, rows].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a count with its unit in the singular or plural: `1 shard`, `2 shards`.
-fn amount(n: u64, unit: &str) -> String {
+fn pluralize(n: u64, unit: &str) -> String {
     format!("{} {}", format::count(n), if n == 1 { unit.trim_end_matches('s') } else { unit })
 }
 
-fn amount_of_workers(workers: u32) -> String {
-    amount(u64::from(workers), "workers")
+fn format_worker_count(workers: u32) -> String {
+    pluralize(u64::from(workers), "workers")
 }
 
 /// Formats a progress bar line that fits in `width`. Fields are added in order of priority, and the bar takes the
 /// remaining space.
-fn bar_line(phase: &Inner, state: &State, seconds: f64, width: usize) -> String {
+fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -> String {
     let name: String = phase.name.chars().take(width / 3).collect();
     let known = state.total.filter(|total| *total > 0);
     let share = known.map(|total| state.done.min(total) as f64 / total as f64);
     let done = match known {
         Some(total) => format!("{}/{} {}", format::count(state.done), format::count(total), phase.unit),
-        None if state.done > 0 => amount(state.done, phase.unit),
+        None if state.done > 0 => pluralize(state.done, phase.unit),
         None => format::seconds(seconds),
     };
     let rate = match state.rows {
         0 if state.done > 0 => format::rate(state.done, seconds, phase.unit),
         0 => String::new(),
-        _ => format::rate(state.rows_in_all(), seconds, "rows"),
+        _ => format::rate(state.rows_processed(), seconds, "rows"),
     };
-    let workers = if state.workers > 0 { amount_of_workers(state.workers) } else { String::new() };
+    let workers = if state.workers > 0 { format_worker_count(state.workers) } else { String::new() };
     // The fields in display order, each with a rank. The highest rank is dropped first.
     let parts = [(done, 1), (rate, 2), (step_text(state), 0), (workers, 3)];
-    let mut room = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR.0 } else { 0 });
+    let mut room = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR_WIDTH.0 } else { 0 });
     let mut kept = [false; 4];
     for importance in 0..parts.len() {
         let Some(at) = parts.iter().position(|(text, rank)| *rank == importance && !text.is_empty()) else { continue };
@@ -337,15 +337,15 @@ fn bar_line(phase: &Inner, state: &State, seconds: f64, width: usize) -> String 
             kept[at] = true;
         }
     }
-    let bar_width = (BAR.0 + room).min(BAR.1);
-    let bar =
-        share.map_or_else(String::new, |share| format!(" {:<bar_width$}", plot::bar(share, bar_width, &Look::terminal(80))));
+    let bar_width = (BAR_WIDTH.0 + room).min(BAR_WIDTH.1);
+    let bar = share
+        .map_or_else(String::new, |share| format!(" {:<bar_width$}", plot::bar(share, bar_width, &OutputStyle::terminal(80))));
     let texts = parts.iter().zip(kept).filter(|(_, kept)| *kept).map(|((text, _), _)| format!("  {text}"));
     format!("{name:<12}{bar}{}", texts.collect::<String>()).trim_end().to_owned()
 }
 
 /// Creates a progress bar that redraws its line from `state` on every tick.
-fn new_bar(phase: &Inner, state: &Arc<Mutex<State>>) -> ProgressBar {
+fn new_bar(phase: &PhaseInfo, state: &Arc<Mutex<PhaseState>>) -> ProgressBar {
     // Keep the bar hidden until it joins the `MultiProgress`. Otherwise it would leave a stray line behind.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     let (phase, state) = (phase.clone(), Arc::clone(state));
@@ -362,18 +362,18 @@ fn new_bar(phase: &Inner, state: &Arc<Mutex<State>>) -> ProgressBar {
 
 #[cfg(test)]
 mod tests {
-    use super::caught::caught;
+    use super::capture::capture_progress;
     use super::*;
 
-    fn phase(name: &str, unit: &'static str) -> Inner {
-        Inner { name: name.to_owned(), unit, started: Instant::now(), output: Output::Quiet }
+    fn phase(name: &str, unit: &'static str) -> PhaseInfo {
+        PhaseInfo { name: name.to_owned(), unit, started: Instant::now(), output: ProgressOutput::Quiet }
     }
 
     #[test]
-    fn lines_say_what_is_known() {
-        let state = |done, total, step| State { done, total, step, ..State::default() };
+    fn log_lines_show_the_available_fields() {
+        let state = |done, total, step| PhaseState { done, total, step, ..PhaseState::default() };
         let prepare = phase("prepare", "rows");
-        let line = |state: &State| running_line(&prepare, state, 2.0);
+        let line = |state: &PhaseState| running_line(&prepare, state, 2.0);
         assert_eq!(line(&state(250_000, Some(1_000_000), None)), "prepare: 250,000 of 1,000,000 rows (25 %), 125,000 rows/s");
         assert_eq!(line(&state(10, None, None)), "prepare: 10 rows, 5.0 rows/s");
         assert_eq!(line(&state(1, None, None)), "prepare: 1 row, 0.5 rows/s");
@@ -385,9 +385,16 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_line_keeps_what_matters_most() {
+    fn narrow_bar_line_keeps_high_priority_fields() {
         let train = phase("train (logistic_regression)", "shards");
-        let state = State { done: 20, total: Some(31), rows: 800_000, workers: 2, step: Some((12, 0.0123)), ..State::default() };
+        let state = PhaseState {
+            done: 20,
+            total: Some(31),
+            rows: 800_000,
+            workers: 2,
+            step: Some((12, 0.0123)),
+            ..PhaseState::default()
+        };
         let line = |width| bar_line(&train, &state, 2.0, width);
         assert_eq!(line(30), "train (log   ███████████");
         assert_eq!(line(60), "train (logistic_regr ██████████▍       step 12, loss 0.01230");
@@ -398,7 +405,7 @@ mod tests {
         for part in ["20/31 shards", "4,800,000 rows/s", "step 12, loss 0.01230", "2 workers"] {
             assert!(wide.contains(part), "{part} is not in {wide}");
         }
-        let unknown = State { total: None, ..State::default() };
+        let unknown = PhaseState { total: None, ..PhaseState::default() };
         assert_eq!(bar_line(&phase("plan", "shards"), &unknown, 1.5, 60), "plan          1.5 s");
         let running = running_line(&phase("train", "shards"), &state, 2.0);
         assert_eq!(running, "train: step 12, loss 0.01230, 6.0 steps/s, 4,800,000 rows/s, 2 workers");
@@ -406,7 +413,7 @@ mod tests {
 
     #[test]
     fn phases_end_with_a_line() {
-        let (progress, caught) = caught();
+        let (progress, caught) = capture_progress();
         let done = progress.phase("prepare", Some(10), "rows");
         done.advance(4);
         done.set(10);

@@ -4,59 +4,67 @@ use serde_json::{Value, json};
 use sheaf_proto::v1;
 
 use super::escape::escape_message;
-use super::jobs::{short, when};
-use super::{Align, Look, Mark, facts, format, table};
+use super::jobs::{elide_middle, format_time_ago};
+use super::{ColumnAlign, OutputStyle, StatusMark, format, key_value_list, table};
 
 /// Renders a list of queries.
-pub fn question_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Look) -> String {
+pub fn query_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &OutputStyle) -> String {
     if questions.is_empty() {
         return "no queries; run one with `sheaf sql`".to_owned();
     }
     let heads = [
-        ("query", Align::Whole),
-        ("user", Align::Left),
-        ("state", Align::Whole),
-        ("progress", Align::Left),
-        ("time", Align::Whole),
-        ("statement", Align::Left),
+        ("query", ColumnAlign::NoWrap),
+        ("user", ColumnAlign::Left),
+        ("state", ColumnAlign::NoWrap),
+        ("progress", ColumnAlign::Left),
+        ("time", ColumnAlign::NoWrap),
+        ("statement", ColumnAlign::Left),
     ];
     let row = |q: &v1::QuestionSummary| {
-        vec![q.question.clone(), who(q), q.state.clone(), short(&going(q)), took(q, now_ms), short(&one_line(&q.sql))]
+        vec![
+            q.question.clone(),
+            submitter_name(q),
+            q.state.clone(),
+            elide_middle(&status_summary(q)),
+            format_elapsed(q, now_ms),
+            elide_middle(&collapse_whitespace(&q.sql)),
+        ]
     };
     table(look, &heads, &questions.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Renders the details of a query. An error, if any, comes first.
-pub fn question_card(question: &v1::QuestionSummary, now_ms: u64, look: &Look) -> String {
+pub fn query_card(question: &v1::QuestionSummary, now_ms: u64, look: &OutputStyle) -> String {
     let failed = !question.error.is_empty();
-    let error = if failed { format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&question.error)) } else { String::new() };
+    let error =
+        if failed { format!("{} {}\n\n", look.mark(StatusMark::Fail), escape_message(&question.error)) } else { String::new() };
     let known = [
         ("state", question.state.clone()),
-        ("user", format!("{} from {}", who(question), question.address)),
-        ("started", when(question.started_ms, now_ms)),
-        ("time", took(question, now_ms)),
-        ("progress", if failed { String::new() } else { going(question) }),
+        ("user", format!("{} from {}", submitter_name(question), question.address)),
+        ("started", format_time_ago(question.started_ms, now_ms)),
+        ("time", format_elapsed(question, now_ms)),
+        ("progress", if failed { String::new() } else { status_summary(question) }),
         ("statement", question.sql.clone()),
     ];
     let known: Vec<_> =
         known.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect();
     let title = look.bold(&format!("Query {}", question.question));
-    format!("{error}{title}\n{}{}", facts(&known, look), stage_section(&question.stages, look))
+    format!("{error}{title}\n{}{}", key_value_list(&known, look), stage_section(&question.stages, look))
 }
 
 /// Renders the table of query stages, or an empty string if there are none.
-pub fn stage_section(stages: &[v1::QueryStage], look: &Look) -> String {
+pub fn stage_section(stages: &[v1::QueryStage], look: &OutputStyle) -> String {
     if stages.is_empty() {
         return String::new();
     }
     let heads = [
-        ("stage", Align::Right),
-        ("state", Align::Whole),
-        ("tasks", Align::Whole),
-        ("rows", Align::Right),
-        ("rows/task", Align::Left),
-        ("seconds/task", Align::Left),
-        ("operators", Align::Left),
+        ("stage", ColumnAlign::Right),
+        ("state", ColumnAlign::NoWrap),
+        ("tasks", ColumnAlign::NoWrap),
+        ("rows", ColumnAlign::Right),
+        ("rows/task", ColumnAlign::Left),
+        ("seconds/task", ColumnAlign::Left),
+        ("operators", ColumnAlign::Left),
     ];
     let rows: Vec<Vec<String>> = stages.iter().map(|stage| stage_cells(stage, format::count).into()).collect();
     format!("\n{} (per task: min/median/max)\n{}", look.bold("Query stages"), table(look, &heads, &rows))
@@ -82,13 +90,13 @@ pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String;
 }
 
 /// Summarizes the progress of the first running stage.
-pub fn stage_now(stages: &[v1::QueryStage]) -> Option<String> {
+pub fn running_stage_summary(stages: &[v1::QueryStage]) -> Option<String> {
     let now = stages.iter().find(|stage| stage.state == "running")?;
     Some(format!("stage {} of {}, {} of {} tasks", now.stage, stages.len(), now.tasks_done, now.tasks))
 }
 
 /// Returns the authenticated identity that submitted the query, followed by the self-reported user name if it differs.
-pub fn who(question: &v1::QuestionSummary) -> String {
+pub fn submitter_name(question: &v1::QuestionSummary) -> String {
     match question.user.is_empty() || question.user == question.asker {
         true => question.asker.clone(),
         false => format!("{} ({})", question.asker, question.user),
@@ -96,29 +104,29 @@ pub fn who(question: &v1::QuestionSummary) -> String {
 }
 
 /// Formats how long the query ran, or has been running.
-pub fn took(question: &v1::QuestionSummary, now_ms: u64) -> String {
+pub fn format_elapsed(question: &v1::QuestionSummary, now_ms: u64) -> String {
     let end = if question.ended_ms > 0 { question.ended_ms } else { now_ms };
     format::seconds(end.saturating_sub(question.started_ms) as f64 / 1e3)
 }
 
 /// Collapses the whitespace in a SQL statement so that it fits on one line.
-pub fn one_line(sql: &str) -> String {
+pub fn collapse_whitespace(sql: &str) -> String {
     sql.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn going(question: &v1::QuestionSummary) -> String {
+fn status_summary(question: &v1::QuestionSummary) -> String {
     let computed = question.stages.last().is_some_and(|stage| stage.state == "done");
     match question.rows {
         Some(rows) => format!("{} {}", format::count(rows), if rows == 1 { "row" } else { "rows" }),
         None if question.ended_ms > 0 => question.error.lines().next().unwrap_or_default().to_owned(),
         None if !question.waiting.is_empty() => question.waiting.clone(),
         None if computed => "sending rows".to_owned(),
-        None => stage_now(&question.stages).unwrap_or_else(|| "planning".to_owned()),
+        None => running_stage_summary(&question.stages).unwrap_or_else(|| "planning".to_owned()),
     }
 }
 
 /// Converts a query summary to JSON.
-pub fn question_json(question: &v1::QuestionSummary) -> Value {
+pub fn query_json(question: &v1::QuestionSummary) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     json!({
         "query": question.question,
@@ -162,24 +170,24 @@ mod tests {
 
     #[test]
     fn json_has_the_query_id_under_both_keys() {
-        let json = question_json(&v1::QuestionSummary { question: "q1".into(), ..Default::default() });
+        let json = query_json(&v1::QuestionSummary { question: "q1".into(), ..Default::default() });
         assert_eq!((&json["query"], &json["question"]), (&json!("q1"), &json!("q1")));
     }
 
     #[test]
-    fn a_card_says_who_asked_and_where_the_skew_is() {
+    fn query_details_show_user_and_task_skew() {
         let (state, spread) = ("running".to_owned(), Some(v1::Spread { min: 10, median: 20, max: 31_000 }));
         let stage =
             v1::QueryStage { stage: 1, state, tasks: 6, tasks_done: 5, task_rows: spread, task_ms: spread, ..Default::default() };
         let mut question =
             v1::QuestionSummary { asker: "local".into(), user: "ada".into(), stages: vec![stage], ..Default::default() };
-        let card = question_card(&question, 4_000, &Look::plain(120));
+        let card = query_card(&question, 4_000, &OutputStyle::plain(120));
         for part in ["local (ada)", "4.0 s", "stage 1 of 1, 5 of 6 tasks", "10/20/31,000", "0.01/0.02/31"] {
             assert!(card.contains(part), "{part} is not in\n{card}");
         }
         question.stages[0].state = "done".into();
-        assert_eq!(going(&question), "sending rows");
+        assert_eq!(status_summary(&question), "sending rows");
         question.stages.clear();
-        assert_eq!(going(&question), "planning");
+        assert_eq!(status_summary(&question), "planning");
     }
 }

@@ -9,7 +9,7 @@
 //! * `rows {prepared, segment: n}`
 //! * `limits [{name, min, max, value, passed}]`
 //! * `folds {count, metrics {metric: {mean, std, values}}}`
-//! * `checks` (see [`super::checks`])
+//! * `checks` (see [`super::checks_section`])
 //! * `phases [{name, seconds, rows}]` and `work` (see [`super::timing`])
 //! * `training {iterations, converged, unit, early_stopping, loss, validation_loss}`
 
@@ -19,52 +19,60 @@ use std::path::Path;
 use sheaf_records::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
 
 use super::escape::escape_value;
-use super::tables::{self, Align};
+use super::tables::{self, ColumnAlign};
 use super::value::format_optional;
-use super::{Look, Mark, checks, classes, findings, format, plot, wrap};
+use super::{OutputStyle, StatusMark, analysis, checks, classes, format, plot, wrap};
 use crate::cli::DEFAULT_STORE;
 
 /// Data splits in display order. Any others follow, sorted by name.
-const SEGMENTS: [&str; 3] = ["train", "validation", "test"];
+const SPLIT_ORDER: [&str; 3] = ["train", "validation", "test"];
 
 /// Renders every section for which the job result has data. The output ends with a newline.
-pub fn job_result(result: &JobResult, look: &Look) -> String {
+pub fn job_result(result: &JobResult, look: &OutputStyle) -> String {
     if result.monitor.as_ref().is_some_and(|seen| seen.source == "monitor") {
-        let sections = [headline, metrics, findings::closer, checks::checks, warnings, super::at_work::seen, next];
+        let sections = [
+            headline,
+            metrics_table,
+            analysis::analysis_sections,
+            checks::checks_section,
+            warnings_section,
+            super::monitoring::monitoring_section,
+            next_steps_section,
+        ];
         return sections.iter().filter_map(|section| section(result, look)).collect::<Vec<_>>().join("\n");
     }
     let sections = [
         headline(result, look),
-        findings::leaderboard(result).map(|sheet| sheet.text(look)),
-        metrics(result, look),
-        folds(result, look),
-        findings::backtests(result).map(|sheet| sheet.text(look)),
-        classes::measures(result, look),
-        classes::confusion(result, look),
-        findings::closer(result, look),
-        super::at_work::seen(result, look),
-        limits(result, look),
-        checks::checks(result, look),
-        training(result, look),
-        time(result, look),
-        outputs(result, look),
-        warnings(result, look),
-        model(result, look),
-        next(result, look),
+        analysis::leaderboard(result).map(|sheet| sheet.render(look)),
+        metrics_table(result, look),
+        cross_validation_section(result, look),
+        analysis::backtest_table(result).map(|sheet| sheet.render(look)),
+        classes::per_class_metrics(result, look),
+        classes::confusion_matrix(result, look),
+        analysis::analysis_sections(result, look),
+        super::monitoring::monitoring_section(result, look),
+        thresholds_section(result, look),
+        checks::checks_section(result, look),
+        training_section(result, look),
+        timing_section(result, look),
+        outputs_section(result, look),
+        warnings_section(result, look),
+        model_section(result, look),
+        next_steps_section(result, look),
     ];
     let shown: Vec<String> = sections.into_iter().flatten().collect();
     shown.join("\n")
 }
 
 /// Renders a heading above `body`. Returns `None` if `body` is empty.
-pub(super) fn section(look: &Look, heading: &str, body: String) -> Option<String> {
+pub(super) fn section(look: &OutputStyle, heading: &str, body: String) -> Option<String> {
     (!body.is_empty()).then(|| format!("{}\n{body}", look.bold(heading)))
 }
 
-fn headline(result: &JobResult, look: &Look) -> Option<String> {
+fn headline(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let state = result.state.map_or("unknown", ResultState::name);
     let seconds = result.total_seconds();
-    let rows = rows(result);
+    let rows = total_rows(result);
     let mut parts = vec![look.bold(result.name.as_deref().unwrap_or("job")), state.to_owned()];
     if rows > 0 {
         parts.push(format!("{} rows", format::count(rows)));
@@ -78,32 +86,32 @@ fn headline(result: &JobResult, look: &Look) -> Option<String> {
         lines += &format!("  job {job}\n");
     }
     if let Some(error) = &result.error {
-        lines += &format!("  {} {}\n", look.mark(Mark::Bad), wrap(error, look.width - 7, 4));
+        lines += &format!("  {} {}\n", look.mark(StatusMark::Fail), wrap(error, look.width - 7, 4));
     }
     Some(lines)
 }
 
 /// Returns the number of prepared or scored rows, or else the sum over the data splits.
-fn rows(result: &JobResult) -> u64 {
+fn total_rows(result: &JobResult) -> u64 {
     let of = |name: &str| result.row_count(name);
-    of(PREPARED_ROWS).or_else(|| of(SCORED_ROWS)).unwrap_or_else(|| SEGMENTS.iter().filter_map(|s| of(s)).sum())
+    of(PREPARED_ROWS).or_else(|| of(SCORED_ROWS)).unwrap_or_else(|| SPLIT_ORDER.iter().filter_map(|s| of(s)).sum())
 }
 
 /// Returns the data splits under `key` in display order.
-fn segments<T>(by_split: Option<&BTreeMap<String, T>>) -> Vec<(&str, &T)> {
+fn sorted_splits<T>(by_split: Option<&BTreeMap<String, T>>) -> Vec<(&str, &T)> {
     let mut found: Vec<(&str, &T)> = by_split.into_iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
-    found.sort_by_key(|(name, _)| (SEGMENTS.iter().position(|s| s == name).unwrap_or(SEGMENTS.len()), *name));
+    found.sort_by_key(|(name, _)| (SPLIT_ORDER.iter().position(|s| s == name).unwrap_or(SPLIT_ORDER.len()), *name));
     found
 }
 
 /// Renders a table with one row per metric and one column per data split.
-fn metrics(result: &JobResult, look: &Look) -> Option<String> {
-    Some(tabulate_metrics(result, look)? + &undefined(result, look))
+fn metrics_table(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    Some(tabulate_metrics(result, look)? + &undefined_metrics(result, look))
 }
 
 /// Returns the metrics table without the reasons why some values are undefined.
-pub(super) fn tabulate_metrics(result: &JobResult, look: &Look) -> Option<String> {
-    let segments = segments(result.metrics.as_ref());
+pub(super) fn tabulate_metrics(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    let segments = sorted_splits(result.metrics.as_ref());
     let mut names: Vec<&str> = Vec::new();
     for (_, metrics) in &segments {
         let new = metrics.keys().map(String::as_str);
@@ -112,8 +120,8 @@ pub(super) fn tabulate_metrics(result: &JobResult, look: &Look) -> Option<String
     if names.is_empty() {
         return None;
     }
-    let mut columns = vec![("metric", Align::Left)];
-    columns.extend(segments.iter().map(|(name, _)| (*name, Align::Right)));
+    let mut columns = vec![("metric", ColumnAlign::Left)];
+    columns.extend(segments.iter().map(|(name, _)| (*name, ColumnAlign::Right)));
     let line = |name: &str, cell: &dyn Fn(&str, &MetricValues) -> String| {
         let cells = segments.iter().map(|(segment, metrics)| cell(segment, metrics));
         std::iter::once(name.to_owned()).chain(cells).collect::<Vec<String>>()
@@ -128,15 +136,15 @@ pub(super) fn tabulate_metrics(result: &JobResult, look: &Look) -> Option<String
 }
 
 /// Renders one line per undefined metric, with the reason.
-fn undefined(result: &JobResult, look: &Look) -> String {
-    let lines = segments(result.undefined.get()).into_iter().flat_map(|(segment, metrics)| {
+fn undefined_metrics(result: &JobResult, look: &OutputStyle) -> String {
+    let lines = sorted_splits(result.undefined.get()).into_iter().flat_map(|(segment, metrics)| {
         metrics.iter().map(move |(metric, why)| format!("{segment}.{metric} is not defined: {}", why.as_str()))
     });
     lines.map(|line| format!("  {}\n", wrap(&line, look.width - 2, 4))).collect()
 }
 
 /// Renders the mean, standard deviation and range of each metric across the cross-validation folds.
-fn folds(result: &JobResult, look: &Look) -> Option<String> {
+fn cross_validation_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let folds = result.folds.as_ref()?;
     let row = |(name, metric): (&String, &FoldMetric)| {
         let values: Vec<f64> = metric.values.iter().flatten().copied().collect();
@@ -146,17 +154,17 @@ fn folds(result: &JobResult, look: &Look) -> Option<String> {
     };
     let rows: Vec<Vec<String>> = folds.metrics.iter().map(row).collect();
     let columns = [
-        ("metric", Align::Left),
-        ("mean", Align::Right),
-        ("std", Align::Right),
-        ("min", Align::Right),
-        ("max", Align::Right),
+        ("metric", ColumnAlign::Left),
+        ("mean", ColumnAlign::Right),
+        ("std", ColumnAlign::Right),
+        ("min", ColumnAlign::Right),
+        ("max", ColumnAlign::Right),
     ];
     let heading = look.bold(&format!("cross-validation ({} folds)", folds.count));
     (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(look, &columns, &rows)))
 }
 
-fn limits(result: &JobResult, look: &Look) -> Option<String> {
+fn thresholds_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let line = |limit: &LimitResult| {
         let name = escape_value(&limit.name);
         let bound = |bound: Option<f64>, sign: &str| match &limit.model {
@@ -166,15 +174,18 @@ fn limits(result: &JobResult, look: &Look) -> Option<String> {
         let (least, most) = if look.plain { (">=", "<=") } else { ("≥", "≤") };
         let bounds: Vec<String> = [bound(limit.min, least), bound(limit.max, most)].into_iter().flatten().collect();
         let value = limit.value.map_or_else(|| "undefined".to_owned(), format::number);
-        let mark = look.mark(if limit.passed { Mark::Good } else { Mark::Bad });
-        let wanted =
-            if bounds.is_empty() { "no baseline to compare with".to_owned() } else { format!("required {}", bounds.join(" and ")) };
+        let mark = look.mark(if limit.passed { StatusMark::Pass } else { StatusMark::Fail });
+        let wanted = if bounds.is_empty() {
+            "no baseline to compare with".to_owned()
+        } else {
+            format!("required {}", bounds.join(" and "))
+        };
         format!("  {mark} {name} is {value}, {wanted}\n")
     };
     section(look, "metric thresholds", result.limits.iter().flatten().map(line).collect())
 }
 
-fn training(result: &JobResult, look: &Look) -> Option<String> {
+fn training_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let training = result.training.get()?;
     let losses: Vec<f64> = training.loss.iter().map(|l| l.unwrap_or(f64::NAN)).collect();
     let mut facts = Vec::new();
@@ -195,12 +206,12 @@ fn training(result: &JobResult, look: &Look) -> Option<String> {
     facts.extend(validation.map(|best| format!("best validation loss {}", format::number(best))));
     let mut body = format!("  {}\n", facts.join(", "));
     if losses.len() > 1 {
-        body += &format!("  {}\n", plot::curve(&losses, (look.width - 4).min(60), look));
+        body += &format!("  {}\n", plot::sparkline(&losses, (look.width - 4).min(60), look));
     }
     section(look, "training", body)
 }
 
-fn time(result: &JobResult, look: &Look) -> Option<String> {
+fn timing_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let phases: Vec<(&str, f64, Option<u64>)> =
         result.phases.iter().flatten().map(|p| (p.name.as_str(), p.seconds, p.rows)).collect();
     let total: f64 = phases.iter().map(|p| p.1).sum();
@@ -223,25 +234,25 @@ fn time(result: &JobResult, look: &Look) -> Option<String> {
     section(look, "time breakdown", body)
 }
 
-fn outputs(result: &JobResult, look: &Look) -> Option<String> {
+fn outputs_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let facts: Vec<(String, String)> = result.outputs.iter().flatten().map(|path| ("wrote".to_owned(), path.clone())).collect();
-    section(look, "outputs", tables::facts(&facts, look))
+    section(look, "outputs", tables::key_value_list(&facts, look))
 }
 
-fn warnings(result: &JobResult, look: &Look) -> Option<String> {
-    let line = |warning: &String| format!("  {} {}\n", look.mark(Mark::Warn), wrap(warning, look.width - 7, 4));
+fn warnings_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+    let line = |warning: &String| format!("  {} {}\n", look.mark(StatusMark::Warn), wrap(warning, look.width - 7, 4));
     section(look, "warnings", result.warnings.iter().flatten().map(line).collect())
 }
 
 /// Returns `name@version` of the published model.
-fn reference(result: &JobResult) -> Option<String> {
+fn published_reference(result: &JobResult) -> Option<String> {
     result.model.get()?.published_reference()
 }
 
-fn model(result: &JobResult, look: &Look) -> Option<String> {
+fn model_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let model = result.model.get()?;
     let mut facts = Vec::new();
-    match (reference(result), model.reference.as_deref()) {
+    match (published_reference(result), model.reference.as_deref()) {
         (Some(published), _) => facts.push(("published".to_owned(), published)),
         (None, Some(used)) => facts.push(("used".to_owned(), used.to_owned())),
         (None, None) => {
@@ -250,30 +261,29 @@ fn model(result: &JobResult, look: &Look) -> Option<String> {
         }
     }
     facts.extend(result.promotion.as_ref().map(|promotion| ("alias".to_owned(), promotion.text.clone())));
-    facts.push(("sha256".to_owned(), fitting_hash(&model.sha256, look.width.saturating_sub(13))));
-    section(look, "model", tables::facts(&facts, look))
+    facts.push(("sha256".to_owned(), abbreviate_hash(&model.sha256, look.width.saturating_sub(13))));
+    section(look, "model", tables::key_value_list(&facts, look))
 }
 
 /// Returns the hash, or its first 32 characters and an ellipsis if it is wider than `width`.
-pub(super) fn fitting_hash(hash: &str, width: usize) -> String {
+pub(super) fn abbreviate_hash(hash: &str, width: usize) -> String {
     if hash.len() <= width { hash.to_owned() } else { format!("{}...", hash.chars().take(32).collect::<String>()) }
 }
 
-fn next(result: &JobResult, look: &Look) -> Option<String> {
+fn next_steps_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
     let failed = result.state == Some(ResultState::Failed);
     let broken = result.limits.iter().flatten().any(|limit| !limit.passed);
-    let lines: Vec<String> = match (&result.monitor, reference(result)) {
+    let lines: Vec<String> = match (&result.monitor, published_reference(result)) {
         (Some(seen), _) => {
-            vec![format!("sheaf monitor {} --history{}", seen.model, elsewhere(result))]
+            vec![format!("sheaf monitor {} --history{}", seen.model, store_option(result))]
         }
         (None, Some(model)) => {
-            let store = elsewhere(result);
-            vec![
-                format!("sheaf models show {model}{store}"),
-                format!("sheaf predict {model} --table NAME=PATH --to DIR{store}"),
-            ]
+            let store = store_option(result);
+            vec![format!("sheaf models show {model}{store}"), format!("sheaf predict {model} --table NAME=PATH --to DIR{store}")]
         }
-        _ if broken => vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()],
+        _ if broken => {
+            vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()]
+        }
         _ if failed => vec!["nothing was published; fix the error above and run the job again".to_owned()],
         _ => Vec::new(),
     };
@@ -284,16 +294,16 @@ fn next(result: &JobResult, look: &Look) -> Option<String> {
 }
 
 /// Returns the `--store` option for the job's store, or an empty string for the default store.
-fn elsewhere(result: &JobResult) -> String {
+fn store_option(result: &JobResult) -> String {
     let own = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
     match result.store.as_deref() {
-        Some(store) if Path::new(store) != own => format!(" --store {}", quoted(store)),
+        Some(store) if Path::new(store) != own => format!(" --store {}", shell_quote(store)),
         _ => String::new(),
     }
 }
 
 /// Quotes `word` for a POSIX shell if necessary.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
     if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

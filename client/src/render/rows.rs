@@ -4,36 +4,41 @@
 //! are escaped, so that data cannot move the cursor.
 
 use super::escape::escape_value;
-use super::tables::{self, Align};
-use super::{Look, wrap};
-use crate::rows::Cells;
+use super::tables::{self, ColumnAlign};
+use super::{OutputStyle, wrap};
+use crate::rows::TableCells;
 
 /// Maximum width of a string column.
-const WIDEST: usize = 60;
+const MAX_WIDTH: usize = 60;
 
 /// Minimum width to which columns shrink before the last columns are omitted.
-const NARROWEST: usize = 8;
+const MIN_WIDTH: usize = 8;
 
 /// Number of spaces between two cells.
-const SPACE: usize = 3;
+const CELL_GAP: usize = 3;
 
 /// The placeholder for a null. A string with the same content is shown in quotes.
 const NULL: &str = "NULL";
 
 /// Renders the rows below their column names. The output ends with a newline.
-pub fn rows_table(cells: &Cells, look: &Look) -> String {
+pub fn rows_table(cells: &TableCells, look: &OutputStyle) -> String {
     if cells.columns.is_empty() {
         return String::new();
     }
-    let texts: Vec<Vec<String>> = cells.rows.iter().map(|row| row.iter().map(|cell| shown(cell.as_deref())).collect()).collect();
+    let texts: Vec<Vec<String>> =
+        cells.rows.iter().map(|row| row.iter().map(|cell| format_cell(cell.as_deref())).collect()).collect();
     let names: Vec<String> = cells.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
     // The table has one space before the first column and one after the last.
-    let widths = fit(natural(cells, &names, &texts), look.width.saturating_sub(2) + SPACE);
-    let align = |numeric| if numeric { Align::Right } else { Align::Whole };
-    let heads: Vec<(String, Align)> =
-        names.iter().zip(&widths).zip(&cells.columns).map(|((name, width), c)| (cut(name, *width), align(c.numeric))).collect();
-    let heads: Vec<(&str, Align)> = heads.iter().map(|(name, align)| (name.as_str(), *align)).collect();
-    let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| cut(text, *width)).collect();
+    let widths = fit_columns(natural_widths(cells, &names, &texts), look.width.saturating_sub(2) + CELL_GAP);
+    let align = |numeric| if numeric { ColumnAlign::Right } else { ColumnAlign::NoWrap };
+    let heads: Vec<(String, ColumnAlign)> = names
+        .iter()
+        .zip(&widths)
+        .zip(&cells.columns)
+        .map(|((name, width), c)| (truncate(name, *width), align(c.numeric)))
+        .collect();
+    let heads: Vec<(&str, ColumnAlign)> = heads.iter().map(|(name, align)| (name.as_str(), *align)).collect();
+    let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| truncate(text, *width)).collect();
     let mut text = tables::table(look, &heads, &texts.iter().map(line).collect::<Vec<_>>());
     if widths.len() < names.len() {
         let hidden = format!("columns that do not fit: {}", names[widths.len()..].join(", "));
@@ -44,20 +49,20 @@ pub fn rows_table(cells: &Cells, look: &Look) -> String {
 
 /// The preferred and minimum width of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Width {
-    wanted: usize,
-    least: usize,
+struct ColumnWidth {
+    preferred: usize,
+    minimum: usize,
 }
 
-fn natural(cells: &Cells, names: &[String], texts: &[Vec<String>]) -> Vec<Width> {
+fn natural_widths(cells: &TableCells, names: &[String], texts: &[Vec<String>]) -> Vec<ColumnWidth> {
     let column = |(at, column): (usize, &crate::rows::ColumnHead)| {
-        let values = texts.iter().map(|row| length(&row[at])).max().unwrap_or(0);
-        let name = length(&names[at]);
-        match column.whole {
-            true => Width { wanted: values.max(name.min(WIDEST)), least: values.max(name.min(NARROWEST)) },
+        let values = texts.iter().map(|row| char_count(&row[at])).max().unwrap_or(0);
+        let name = char_count(&names[at]);
+        match column.no_truncation {
+            true => ColumnWidth { preferred: values.max(name.min(MAX_WIDTH)), minimum: values.max(name.min(MIN_WIDTH)) },
             false => {
-                let wanted = values.max(name).min(WIDEST);
-                Width { wanted, least: wanted.min(NARROWEST) }
+                let wanted = values.max(name).min(MAX_WIDTH);
+                ColumnWidth { preferred: wanted, minimum: wanted.min(MIN_WIDTH) }
             }
         }
     };
@@ -66,20 +71,20 @@ fn natural(cells: &Cells, names: &[String], texts: &[Vec<String>]) -> Vec<Width>
 
 /// Returns the widths of as many leading columns as fit in `room`, counting a gap after each. The widest columns shrink
 /// first.
-fn fit(mut columns: Vec<Width>, room: usize) -> Vec<usize> {
-    let narrowest = |columns: &[Width]| columns.iter().map(|column| column.least + SPACE).sum::<usize>();
+fn fit_columns(mut columns: Vec<ColumnWidth>, room: usize) -> Vec<usize> {
+    let narrowest = |columns: &[ColumnWidth]| columns.iter().map(|column| column.minimum + CELL_GAP).sum::<usize>();
     while columns.len() > 1 && narrowest(&columns) > room {
         columns.pop();
     }
-    while columns.iter().map(|column| column.wanted + SPACE).sum::<usize>() > room {
-        let widest = columns.iter_mut().filter(|column| column.wanted > column.least).max_by_key(|column| column.wanted);
+    while columns.iter().map(|column| column.preferred + CELL_GAP).sum::<usize>() > room {
+        let widest = columns.iter_mut().filter(|column| column.preferred > column.minimum).max_by_key(|column| column.preferred);
         let Some(widest) = widest else { break };
-        widest.wanted -= 1;
+        widest.preferred -= 1;
     }
-    columns.into_iter().map(|column| column.wanted).collect()
+    columns.into_iter().map(|column| column.preferred).collect()
 }
 
-fn shown(cell: Option<&str>) -> String {
+fn format_cell(cell: Option<&str>) -> String {
     match cell {
         None => NULL.to_owned(),
         Some(NULL) => format!("\"{NULL}\""),
@@ -87,12 +92,12 @@ fn shown(cell: Option<&str>) -> String {
     }
 }
 
-fn length(text: &str) -> usize {
+fn char_count(text: &str) -> usize {
     text.chars().count()
 }
 
-fn cut(text: &str, width: usize) -> String {
-    if length(text) <= width {
+fn truncate(text: &str, width: usize) -> String {
+    if char_count(text) <= width {
         return text.to_owned();
     }
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
@@ -109,26 +114,26 @@ mod tests {
         assert!(text.lines().all(|line| line.chars().count() <= width), "wider than {width}");
     }
 
-    fn cells() -> Cells {
+    fn cells() -> TableCells {
         let rows = samples::rows();
-        let mut cells = Cells::new(&rows.schema());
+        let mut cells = TableCells::new(&rows.schema());
         cells.add(&rows).unwrap();
         cells
     }
 
     #[test]
     fn rows_at_three_widths() {
-        check(&rows_table(&cells(), &Look::terminal(160)), include_str!("rows/all_160.txt"), 160);
-        check(&rows_table(&cells(), &Look::terminal(100)), include_str!("rows/all_100.txt"), 100);
-        check(&rows_table(&cells(), &Look::plain(50)), include_str!("rows/all_50.txt"), 50);
+        check(&rows_table(&cells(), &OutputStyle::terminal(160)), include_str!("rows/all_160.txt"), 160);
+        check(&rows_table(&cells(), &OutputStyle::terminal(100)), include_str!("rows/all_100.txt"), 100);
+        check(&rows_table(&cells(), &OutputStyle::plain(50)), include_str!("rows/all_50.txt"), 50);
     }
 
     #[test]
-    fn long_text_gives_way_and_numbers_do_not() {
-        let head = |name: &str| ColumnHead { name: name.into(), numeric: name != "text", whole: name != "text" };
+    fn long_strings_are_truncated_but_numbers_are_not() {
+        let head = |name: &str| ColumnHead { name: name.into(), numeric: name != "text", no_truncation: name != "text" };
         let columns = ["text", "a_long_name_of_a_number"].map(head);
         let rows = vec![vec![Some("x".repeat(200)), Some("123456789012345678".to_owned())]];
-        let text = rows_table(&Cells { columns: columns.into(), rows }, &Look::plain(40));
+        let text = rows_table(&TableCells { columns: columns.into(), rows }, &OutputStyle::plain(40));
         let expected = concat!(
             " text                a_long_name_of_a_…\n",
             "----------------------------------------\n",
@@ -138,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_row_moves_the_cursor() {
-        let columns = vec![ColumnHead { name: "a\u{1b}[2J".into(), numeric: false, whole: false }];
+    fn control_characters_are_escaped() {
+        let columns = vec![ColumnHead { name: "a\u{1b}[2J".into(), numeric: false, no_truncation: false }];
         let rows = vec![vec![Some("\u{1b}]0;t\u{7}\r\nb\tc\u{202e}".to_owned())], vec![Some(String::new())], vec![None]];
-        let text = rows_table(&Cells { columns, rows }, &Look::terminal(80));
+        let text = rows_table(&TableCells { columns, rows }, &OutputStyle::terminal(80));
         assert!(text.contains("\\u{1b}]0;t\\u{7}\\r\\nb\\tc\\u{202e}") && text.contains(" NULL"), "{text}");
         assert!(text.chars().all(|c| c == '\n' || !c.is_control()), "{text:?}");
     }
 
     #[test]
-    fn no_rows_still_have_names() {
-        let text = rows_table(&Cells { rows: Vec::new(), ..cells() }, &Look::plain(100));
+    fn empty_result_still_has_a_header() {
+        let text = rows_table(&TableCells { rows: Vec::new(), ..cells() }, &OutputStyle::plain(100));
         assert!(text.starts_with(" id   x   price   flag"), "{text}");
-        assert_eq!(rows_table(&Cells::default(), &Look::plain(80)), "");
+        assert_eq!(rows_table(&TableCells::default(), &OutputStyle::plain(80)), "");
     }
 }

@@ -2,22 +2,22 @@
 
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
 
-use super::Look;
+use super::OutputStyle;
 use super::escape::{escape_message, escape_value};
 
 /// The alignment and wrapping of a table column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Align {
+pub enum ColumnAlign {
     /// Left-aligned, for text.
     Left,
     /// Right-aligned, for numbers.
     Right,
     /// Left-aligned and never wrapped. Other columns shrink instead.
-    Whole,
+    NoWrap,
 }
 
 /// Renders a table with a header row. Cells that do not fit are wrapped. The output ends with a newline.
-pub fn table(look: &Look, columns: &[(&str, Align)], rows: &[Vec<String>]) -> String {
+pub fn table(look: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Dynamic);
@@ -34,22 +34,22 @@ pub fn table(look: &Look, columns: &[(&str, Align)], rows: &[Vec<String>]) -> St
         );
     }
     for (column, (_, align)) in table.column_iter_mut().zip(columns) {
-        if *align == Align::Whole {
+        if *align == ColumnAlign::NoWrap {
             column.set_constraint(ColumnConstraint::ContentWidth);
         }
     }
     table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
-fn alignment(align: Align) -> CellAlignment {
+fn alignment(align: ColumnAlign) -> CellAlignment {
     match align {
-        Align::Left | Align::Whole => CellAlignment::Left,
-        Align::Right => CellAlignment::Right,
+        ColumnAlign::Left | ColumnAlign::NoWrap => CellAlignment::Left,
+        ColumnAlign::Right => CellAlignment::Right,
     }
 }
 
 /// Renders `name  value` lines with the values aligned, indented by two spaces. The output ends with a newline.
-pub fn facts(facts: &[(String, String)], look: &Look) -> String {
+pub fn key_value_list(facts: &[(String, String)], look: &OutputStyle) -> String {
     let names = facts.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
     let line = |(name, value): &(String, String)| {
         let (name, indent) = (escape_value(name), names + 4);
@@ -69,10 +69,11 @@ mod tests {
         vec![vec![name, "1.5".into(), "########".into()], vec!["b".into(), "-10.25".into(), "#".into()]]
     }
 
-    const COLUMNS: [(&str, Align); 3] = [("name", Align::Left), ("value", Align::Right), ("", Align::Whole)];
+    const COLUMNS: [(&str, ColumnAlign); 3] =
+        [("name", ColumnAlign::Left), ("value", ColumnAlign::Right), ("", ColumnAlign::NoWrap)];
 
     #[test]
-    fn text_makes_room_for_what_is_whole() {
+    fn text_wraps_to_fit_no_wrap_columns() {
         let expected = concat!(
             " name                  value\n",
             "----------------------------------------\n",
@@ -81,14 +82,16 @@ mod tests {
             " and on and on\n",
             " b                    -10.25   #\n",
         );
-        let text = table(&Look::plain(40), &COLUMNS, &rows());
+        let text = table(&OutputStyle::plain(40), &COLUMNS, &rows());
         assert_eq!(text, expected, "\n{text}");
-        assert!(table(&Look::terminal(80), &COLUMNS, &rows()).lines().all(|l| l.chars().count() < 80));
+        assert!(table(&OutputStyle::terminal(80), &COLUMNS, &rows()).lines().all(|l| l.chars().count() < 80));
     }
 
     #[test]
-    fn values_stand_under_each_other() {
-        let facts = |width| super::facts(&[("a".into(), "one".into()), ("long".into(), "x ".repeat(20))], &Look::plain(width));
+    fn key_value_list_aligns_values() {
+        let facts = |width| {
+            super::key_value_list(&[("a".into(), "one".into()), ("long".into(), "x ".repeat(20))], &OutputStyle::plain(width))
+        };
         assert_eq!(facts(80), "  a     one\n  long  x x x x x x x x x x x x x x x x x x x x\n");
         assert_eq!(facts(40), "  a     one\n  long  x x x x x x x x x x x x x x x x\n        x x x x\n");
     }

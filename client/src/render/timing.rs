@@ -10,19 +10,19 @@
 
 use sheaf_records::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
 
-use super::tables::{self, Align};
-use super::{Look, format, wrap};
+use super::tables::{self, ColumnAlign};
+use super::{OutputStyle, format, wrap};
 
 /// What workers do with their time: name, and how it is drawn on a terminal and in plain text.
-const PARTS: [(&str, char, char); 4] = [("read", '▒', 'r'), ("compute", '█', 'c'), ("merge", '▓', 'm'), ("wait", '░', '.')];
+const ACTIVITIES: [(&str, char, char); 4] = [("read", '▒', 'r'), ("compute", '█', 'c'), ("merge", '▓', 'm'), ("wait", '░', '.')];
 
 /// Maximum number of workers that are listed individually, busiest first.
-const SHOWN_WORKERS: usize = 8;
+const MAX_WORKERS: usize = 8;
 
 /// Minimum output width at which bars are drawn next to the numbers.
-const BARS_FROM: usize = 78;
+const MIN_WIDTH_FOR_BARS: usize = 78;
 
-/// Returns the seconds that all workers spent in a phase, in the order of [`PARTS`].
+/// Returns the seconds that all workers spent in a phase, in the order of [`ACTIVITIES`].
 fn split_seconds(entry: &PhaseTiming) -> [f64; 4] {
     [entry.read_s, entry.compute_s, entry.merge_s, entry.wait_s]
 }
@@ -30,16 +30,16 @@ fn split_seconds(entry: &PhaseTiming) -> [f64; 4] {
 /// Renders the time per phase, the bottleneck, and the steps and workers of the longest phase.
 ///
 /// Returns an empty string if `work` is empty.
-pub fn timing(work: &[PhaseTiming], look: &Look) -> String {
-    let Some(longest) = longest(work) else { return by_phase(work, look) };
-    let mut out = by_phase(work, look);
-    if let Some(line) = conclusion(work) {
+pub fn timing(work: &[PhaseTiming], look: &OutputStyle) -> String {
+    let Some(longest) = longest_phase(work) else { return phase_table(work, look) };
+    let mut out = phase_table(work, look);
+    if let Some(line) = bottleneck_summary(work) {
         out += &format!("\n  {}\n", wrap(&line, look.width - 2, 2));
     }
-    if let Some(line) = steps(longest) {
+    if let Some(line) = step_summary(longest) {
         out += &format!("  {}\n", wrap(&line, look.width - 2, 2));
     }
-    let workers = by_worker(longest, look);
+    let workers = worker_table(longest, look);
     if !workers.is_empty() {
         out += &format!("\n{workers}");
     }
@@ -48,8 +48,8 @@ pub fn timing(work: &[PhaseTiming], look: &Look) -> String {
 
 /// Describes the activity that took most of the workers' time in the longest phase, for example `72 % of the workers'
 /// time in train was waiting for worker 3, the slowest`.
-pub fn conclusion(work: &[PhaseTiming]) -> Option<String> {
-    let entry = longest(work)?;
+pub fn bottleneck_summary(work: &[PhaseTiming]) -> Option<String> {
+    let entry = longest_phase(work)?;
     let (wait, all) = (entry.wait_s, split_seconds(entry).iter().sum::<f64>());
     let mut waited: Vec<(&str, f64)> = entry.waited_for.iter().map(|(w, s)| (w.as_str(), *s)).collect();
     waited.sort_by(|a, b| b.1.total_cmp(&a.1));
@@ -73,18 +73,18 @@ pub fn conclusion(work: &[PhaseTiming]) -> Option<String> {
 }
 
 /// Returns the longest of the phases in which workers took part.
-fn longest(work: &[PhaseTiming]) -> Option<&PhaseTiming> {
+fn longest_phase(work: &[PhaseTiming]) -> Option<&PhaseTiming> {
     let busy = |entry: &&PhaseTiming| split_seconds(entry).iter().any(|s| *s > 0.0);
     work.iter().filter(busy).max_by(|a, b| a.wall_s.total_cmp(&b.wall_s))
 }
 
 /// Renders the time per activity in each phase, summed over all workers, and the number of shards per worker.
-fn by_phase(work: &[PhaseTiming], look: &Look) -> String {
+fn phase_table(work: &[PhaseTiming], look: &OutputStyle) -> String {
     let few = |entry: &PhaseTiming| (1..=4).contains(&entry.shards.len());
     let shards = work.iter().any(few);
-    let mut columns = vec![("phase", Align::Left)];
-    columns.extend(PARTS.map(|(name, ..)| (name, Align::Right)));
-    columns.extend(shards.then_some(("shards by worker", Align::Right)));
+    let mut columns = vec![("phase", ColumnAlign::Left)];
+    columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
+    columns.extend(shards.then_some(("shards by worker", ColumnAlign::Right)));
     let row = |entry: &PhaseTiming| {
         let parts = split_seconds(entry).map(format::seconds);
         let mut cells: Vec<String> = std::iter::once(entry.phase.clone()).chain(parts).collect();
@@ -101,7 +101,7 @@ fn by_phase(work: &[PhaseTiming], look: &Look) -> String {
 
 /// Formats the average step time: `34 steps of 12 ms each: 9.1 ms slowest worker, 1.2 ms update, 0.3 ms broadcast, 1.4
 /// ms overhead`.
-fn steps(entry: &PhaseTiming) -> Option<String> {
+fn step_summary(entry: &PhaseTiming) -> Option<String> {
     let steps = &entry.steps;
     let many = Some(steps.count).filter(|n| *n > 1)?;
     let each = |seconds: f64| format::seconds(seconds / many as f64);
@@ -117,7 +117,7 @@ fn steps(entry: &PhaseTiming) -> Option<String> {
 }
 
 /// Renders the workers of a phase, busiest first, each with a stacked bar of its activities.
-fn by_worker(entry: &PhaseTiming, look: &Look) -> String {
+fn worker_table(entry: &PhaseTiming, look: &OutputStyle) -> String {
     let mut workers: Vec<(&str, [f64; 4], &WorkerTiming)> = entry
         .workers
         .iter()
@@ -129,51 +129,51 @@ fn by_worker(entry: &PhaseTiming, look: &Look) -> String {
     if all == 0 || longest <= 0.0 {
         return String::new();
     }
-    let bars = (look.width >= BARS_FROM).then(|| (look.width - 66).min(40));
-    let mut columns = vec![(entry.phase.as_str(), Align::Left)];
-    columns.extend(PARTS.map(|(name, ..)| (name, Align::Right)));
-    columns.extend([("rows/s", Align::Right)]);
-    columns.extend(bars.map(|_| ("", Align::Whole)));
+    let bars = (look.width >= MIN_WIDTH_FOR_BARS).then(|| (look.width - 66).min(40));
+    let mut columns = vec![(entry.phase.as_str(), ColumnAlign::Left)];
+    columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
+    columns.extend([("rows/s", ColumnAlign::Right)]);
+    columns.extend(bars.map(|_| ("", ColumnAlign::NoWrap)));
     let row = |(name, parts, worker): &(&str, [f64; 4], &WorkerTiming)| {
         let mut cells = vec![format!("worker {name}")];
         cells.extend(parts.map(format::seconds));
         let rate = Some(worker.rows).filter(|_| busy(parts) > 0.0).map(|rows| (rows as f64 / busy(parts)).round() as u64);
         cells.push(rate.map_or_else(|| "-".to_owned(), format::count));
-        cells.extend(bars.map(|width| bar(parts, longest, width, look)));
+        cells.extend(bars.map(|width| stacked_bar(parts, longest, width, look)));
         cells
     };
-    let rows: Vec<Vec<String>> = workers.iter().take(SHOWN_WORKERS).map(row).collect();
+    let rows: Vec<Vec<String>> = workers.iter().take(MAX_WORKERS).map(row).collect();
     let mut out = tables::table(look, &columns, &rows);
     if bars.is_some() {
         let names: Vec<String> =
-            PARTS.iter().map(|(name, sign, plain)| format!("{} {name}", pick(look, *sign, *plain))).collect();
+            ACTIVITIES.iter().map(|(name, sign, plain)| format!("{} {name}", bar_char(look, *sign, *plain))).collect();
         out += &format!("  {}\n", names.join("  "));
     }
-    if all > SHOWN_WORKERS {
-        out += &format!("  {}\n", rest(entry, all));
+    if all > MAX_WORKERS {
+        out += &format!("  {}\n", unlisted_workers_summary(entry, all));
     }
     out
 }
 
 /// Formats the number of unlisted workers and the minimum, median and maximum busy time.
-fn rest(entry: &PhaseTiming, all: usize) -> String {
+fn unlisted_workers_summary(entry: &PhaseTiming, all: usize) -> String {
     let busy = |part: fn(&WorkerSkew) -> f64| entry.skew.as_ref().map(part).map_or_else(|| "-".to_owned(), format::seconds);
     let (min, median, max) = (busy(|skew| skew.min_s), busy(|skew| skew.median_s), busy(|skew| skew.max_s));
-    format!("and {} more; busy time: min {min}, median {median}, max {max}", all - SHOWN_WORKERS)
+    format!("and {} more; busy time: min {min}, median {median}, max {max}", all - MAX_WORKERS)
 }
 
-fn pick(look: &Look, sign: char, plain: char) -> char {
+fn bar_char(look: &OutputStyle, sign: char, plain: char) -> char {
     if look.plain { plain } else { sign }
 }
 
 /// Returns a stacked bar in the order of [`ACTIVITIES`], scaled so that `longest` seconds fill `width` columns.
-fn bar(parts: &[f64; 4], longest: f64, width: usize, look: &Look) -> String {
+fn stacked_bar(parts: &[f64; 4], longest: f64, width: usize, look: &OutputStyle) -> String {
     let (mut out, mut sum, mut drawn) = (String::new(), 0.0, 0);
-    for (part, (.., sign, plain)) in parts.iter().zip(PARTS) {
+    for (part, (.., sign, plain)) in parts.iter().zip(ACTIVITIES) {
         sum += part;
         // Round the cumulative end positions instead of the lengths, so that rounding errors do not add up.
         let end = ((sum / longest) * width as f64).round() as usize;
-        out.extend(std::iter::repeat_n(pick(look, sign, plain), end.saturating_sub(drawn)));
+        out.extend(std::iter::repeat_n(bar_char(look, sign, plain), end.saturating_sub(drawn)));
         drawn = drawn.max(end);
     }
     out
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn the_conclusion_names_what_took_most() {
-        let line = |work: &[Value]| conclusion(&parse_work(work)).unwrap_or_default();
+    fn summary_names_the_bottleneck() {
+        let line = |work: &[Value]| bottleneck_summary(&parse_work(work)).unwrap_or_default();
         assert_eq!(line(&work()), "49 % of the workers' time in train was waiting for worker 3, the slowest");
         let mut reading = work();
         reading[1]["read_s"] = json!(20.0);
@@ -219,38 +219,38 @@ mod tests {
         let mut several = work();
         several[1]["waited_for"] = json!({"1": 1.0, "3": 4.5});
         assert_eq!(line(&several), "49 % of the workers' time in train was waiting for the slowest worker, usually worker 3");
-        assert_eq!(conclusion(&[]), None);
-        assert_eq!(conclusion(&[PhaseTiming::default()]), None);
+        assert_eq!(bottleneck_summary(&[]), None);
+        assert_eq!(bottleneck_summary(&[PhaseTiming::default()]), None);
     }
 
     #[test]
-    fn it_fits_every_width() {
+    fn output_fits_every_width() {
         for width in [40, 60, 80, 120] {
-            for look in [Look::plain(width), Look::terminal(width)] {
+            for look in [OutputStyle::plain(width), OutputStyle::terminal(width)] {
                 let text = timing(&parse_work(&work()), &look);
                 assert!(text.lines().all(|line| line.chars().count() <= width), "wider than {width}:\n{text}");
             }
         }
-        let text = timing(&parse_work(&work()), &Look::plain(80));
+        let text = timing(&parse_work(&work()), &OutputStyle::plain(80));
         assert_eq!(text, include_str!("timing/plain_80.txt"), "\n{text}");
-        assert_eq!(timing(&[], &Look::plain(80)), "");
+        assert_eq!(timing(&[], &OutputStyle::plain(80)), "");
     }
 
     #[test]
-    fn many_workers_are_summed_up() {
+    fn extra_workers_are_summarized() {
         let mut many = work();
         let workers: serde_json::Map<String, Value> =
             (0..20).map(|i| (i.to_string(), json!({"compute_s": 1.0 + f64::from(i), "rows": 10}))).collect();
         many[1]["workers"] = Value::Object(workers);
-        let text = timing(&parse_work(&many), &Look::terminal(100));
+        let text = timing(&parse_work(&many), &OutputStyle::terminal(100));
         assert!(text.contains("worker 19") && !text.contains("worker 3 "), "{text}");
         assert!(text.contains("and 12 more; busy time: min 510 ms"), "{text}");
     }
 
     #[test]
-    fn bars_are_as_long_as_their_sum() {
-        assert_eq!(bar(&[1.0, 2.0, 0.0, 1.0], 4.0, 8, &Look::plain(80)), "rrcccc..");
-        assert_eq!(bar(&[1.0, 1.0, 0.0, 0.0], 4.0, 8, &Look::terminal(80)), "▒▒██");
-        assert_eq!(bar(&[0.01, 0.0, 0.0, 0.0], 4.0, 8, &Look::plain(80)), "");
+    fn stacked_bar_length_matches_the_total() {
+        assert_eq!(stacked_bar(&[1.0, 2.0, 0.0, 1.0], 4.0, 8, &OutputStyle::plain(80)), "rrcccc..");
+        assert_eq!(stacked_bar(&[1.0, 1.0, 0.0, 0.0], 4.0, 8, &OutputStyle::terminal(80)), "▒▒██");
+        assert_eq!(stacked_bar(&[0.01, 0.0, 0.0, 0.0], 4.0, 8, &OutputStyle::plain(80)), "");
     }
 }

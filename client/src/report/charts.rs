@@ -9,15 +9,15 @@ use plotters::prelude::*;
 /// The nominal size of a chart in pixels. Charts scale with the page.
 const SIZE: (u32, u32) = (560, 340);
 /// Placeholder colors, which [`render_svg`] replaces with CSS values. Nothing else is drawn in these near-black colors.
-const INK: RGBColor = RGBColor(1, 2, 3);
+const FOREGROUND: RGBColor = RGBColor(1, 2, 3);
 const GRID: RGBColor = RGBColor(4, 5, 6);
-const FIRST: RGBColor = RGBColor(7, 8, 9);
-const SECOND: RGBColor = RGBColor(10, 11, 12);
-const NAMES: [(&str, &str); 4] =
+const PRIMARY: RGBColor = RGBColor(7, 8, 9);
+const SECONDARY: RGBColor = RGBColor(10, 11, 12);
+const CSS_COLORS: [(&str, &str); 4] =
     [("#010203", "currentColor"), ("#040506", "var(--grid)"), ("#070809", "var(--first)"), ("#0A0B0C", "var(--second)")];
 
 /// One series of a line chart.
-pub struct Line {
+pub struct ChartSeries {
     /// The label in the legend. An empty label is omitted.
     pub name: &'static str,
     /// The `(x, y)` points.
@@ -27,32 +27,32 @@ pub struct Line {
 }
 
 /// The labels and ranges of a chart's axes.
-pub struct Axes {
+pub struct ChartAxes {
     /// The label of the x axis.
     pub x: &'static str,
     /// The label of the y axis.
     pub y: &'static str,
     /// Whether both axes span 0 to 1 instead of fitting the data.
-    pub unit: bool,
+    pub unit_square: bool,
 }
 
 /// Draws a line chart. Returns `None` if no series has at least two points.
-pub fn lines(axes: &Axes, lines: &[Line]) -> Option<String> {
+pub fn line_chart(axes: &ChartAxes, lines: &[ChartSeries]) -> Option<String> {
     if lines.iter().all(|line| line.points.len() < 2) {
         return None;
     }
     let all = || lines.iter().flat_map(|line| line.points.iter().copied());
-    let (x, y) = ranges(axes, all())?;
-    drawn(|text| {
+    let (x, y) = axis_ranges(axes, all())?;
+    render_svg(|text| {
         let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
-        let mut chart = frame(&root, axes, x, y)?;
+        let mut chart = draw_axes(&root, axes, x, y)?;
         for (number, line) in lines.iter().filter(|line| !line.points.is_empty()).enumerate() {
             let color = if line.faint {
                 GRID
             } else if number == 0 {
-                FIRST
+                PRIMARY
             } else {
-                SECOND
+                SECONDARY
             };
             let series = chart.draw_series(LineSeries::new(line.points.iter().copied(), color.stroke_width(2)))?;
             if !line.name.is_empty() {
@@ -61,7 +61,10 @@ pub fn lines(axes: &Axes, lines: &[Line]) -> Option<String> {
         }
         if lines.iter().any(|line| !line.name.is_empty()) {
             let mut labels = chart.configure_series_labels();
-            labels.position(SeriesLabelPosition::UpperRight).label_font(("sans-serif", 13).into_font().color(&INK)).draw()?;
+            labels
+                .position(SeriesLabelPosition::UpperRight)
+                .label_font(("sans-serif", 13).into_font().color(&FOREGROUND))
+                .draw()?;
         }
         root.present()?;
         Ok(())
@@ -69,23 +72,23 @@ pub fn lines(axes: &Axes, lines: &[Line]) -> Option<String> {
 }
 
 /// Draws a scatter plot with the diagonal `y = x` for reference.
-pub fn points(axes: &Axes, points: &[(f64, f64)]) -> Option<String> {
-    let (x, y) = ranges(axes, points.iter().copied())?;
+pub fn scatter_plot(axes: &ChartAxes, points: &[(f64, f64)]) -> Option<String> {
+    let (x, y) = axis_ranges(axes, points.iter().copied())?;
     let (low, high) = (x.start.max(y.start), x.end.min(y.end));
-    drawn(|text| {
+    render_svg(|text| {
         let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
-        let mut chart = frame(&root, axes, x, y)?;
+        let mut chart = draw_axes(&root, axes, x, y)?;
         if low < high {
             chart.draw_series(LineSeries::new([(low, low), (high, high)], GRID.stroke_width(2)))?;
         }
-        chart.draw_series(points.iter().map(|point| Circle::new(*point, 3, FIRST.filled())))?;
+        chart.draw_series(points.iter().map(|point| Circle::new(*point, 3, PRIMARY.filled())))?;
         root.present()?;
         Ok(())
     })
 }
 
 /// Draws a histogram with equal-width bins. Returns `None` unless the values span a finite, nonzero range.
-pub fn histogram(axes: &Axes, values: &[f64]) -> Option<String> {
+pub fn histogram(axes: &ChartAxes, values: &[f64]) -> Option<String> {
     const BINS: usize = 30;
     let (low, high) = values.iter().fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(*x), high.max(*x)));
     let width = (high - low) / BINS as f64;
@@ -95,12 +98,12 @@ pub fn histogram(axes: &Axes, values: &[f64]) -> Option<String> {
     let mut counts = [0_u32; BINS];
     values.iter().for_each(|x| counts[(((x - low) / width) as usize).min(BINS - 1)] += 1);
     let most = f64::from(counts.iter().copied().max()?);
-    drawn(|text| {
+    render_svg(|text| {
         let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
-        let mut chart = frame(&root, axes, low..high, 0.0..most * 1.05)?;
+        let mut chart = draw_axes(&root, axes, low..high, 0.0..most * 1.05)?;
         let bar = |(bin, count): (usize, &u32)| {
             let from = low + width * bin as f64;
-            Rectangle::new([(from, 0.0), (from + width * 0.92, f64::from(*count))], FIRST.filled())
+            Rectangle::new([(from, 0.0), (from + width * 0.92, f64::from(*count))], PRIMARY.filled())
         };
         chart.draw_series(counts.iter().enumerate().map(bar))?;
         root.present()?;
@@ -109,23 +112,26 @@ pub fn histogram(axes: &Axes, values: &[f64]) -> Option<String> {
 }
 
 /// Draws a horizontal bar chart of labeled values, with the first on top.
-pub fn bars(named: &[(String, f64)]) -> Option<String> {
-    const ROW: i32 = 22;
-    const NAME: i32 = 210;
+pub fn bar_chart(named: &[(String, f64)]) -> Option<String> {
+    const ROW_HEIGHT: i32 = 22;
+    const LABEL_WIDTH: i32 = 210;
     let most = named.iter().fold(0.0_f64, |most, (_, x)| most.max(x.abs()));
     if most <= 0.0 || !most.is_finite() {
         return None;
     }
-    let size = (SIZE.0, (named.len() as i32 * ROW + 8) as u32);
-    drawn(|text| {
+    let size = (SIZE.0, (named.len() as i32 * ROW_HEIGHT + 8) as u32);
+    render_svg(|text| {
         let root = SVGBackend::with_string(text, size).into_drawing_area();
-        let font = ("sans-serif", 13).into_font().color(&INK);
+        let font = ("sans-serif", 13).into_font().color(&FOREGROUND);
         for (row, (name, value)) in (0..).zip(named) {
-            let (top, length) = (row * ROW + 4, (value.abs() / most * f64::from(SIZE.0 as i32 - NAME - 90)) as i32);
-            root.draw(&Text::new(shortened(name, 30), (0, top + 3), font.clone()))?;
-            let color = if *value < 0.0 { SECOND } else { FIRST };
-            root.draw(&Rectangle::new([(NAME, top), (NAME + length.max(1), top + ROW - 6)], color.filled()))?;
-            root.draw(&Text::new(number(*value), (NAME + length + 6, top + 3), font.clone()))?;
+            let (top, length) = (row * ROW_HEIGHT + 4, (value.abs() / most * f64::from(SIZE.0 as i32 - LABEL_WIDTH - 90)) as i32);
+            root.draw(&Text::new(truncate(name, 30), (0, top + 3), font.clone()))?;
+            let color = if *value < 0.0 { SECONDARY } else { PRIMARY };
+            root.draw(&Rectangle::new(
+                [(LABEL_WIDTH, top), (LABEL_WIDTH + length.max(1), top + ROW_HEIGHT - 6)],
+                color.filled(),
+            ))?;
+            root.draw(&Text::new(format_number(*value), (LABEL_WIDTH + length + 6, top + 3), font.clone()))?;
         }
         root.present()?;
         Ok(())
@@ -133,7 +139,7 @@ pub fn bars(named: &[(String, f64)]) -> Option<String> {
 }
 
 /// Formats a number with about three significant digits.
-pub fn number(x: f64) -> String {
+pub fn format_number(x: f64) -> String {
     match x.abs() {
         0.0 => "0".to_owned(),
         size if !(1e-3..1e6).contains(&size) => format!("{x:.2e}"),
@@ -144,15 +150,15 @@ pub fn number(x: f64) -> String {
 }
 
 /// Formats an axis tick, without trailing zeros after the decimal point.
-fn tick(x: f64) -> String {
-    let text = number(x);
+fn format_tick(x: f64) -> String {
+    let text = format_number(x);
     match text.contains('.') && !text.contains('e') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text,
     }
 }
 
-fn shortened(text: &str, most: usize) -> String {
+fn truncate(text: &str, most: usize) -> String {
     if text.chars().count() <= most { text.to_owned() } else { text.chars().take(most - 1).chain(['…']).collect() }
 }
 
@@ -160,14 +166,14 @@ type Range = std::ops::Range<f64>;
 
 /// Returns axis ranges that contain every finite point, with a small vertical margin. Returns `None` if there is no
 /// such point.
-fn ranges(axes: &Axes, points: impl Iterator<Item = (f64, f64)>) -> Option<(Range, Range)> {
+fn axis_ranges(axes: &ChartAxes, points: impl Iterator<Item = (f64, f64)>) -> Option<(Range, Range)> {
     let mut found: Option<[f64; 4]> = None;
     for (x, y) in points.filter(|(x, y)| x.is_finite() && y.is_finite()) {
         let [left, right, low, high] = found.unwrap_or([x, x, y, y]);
         found = Some([left.min(x), right.max(x), low.min(y), high.max(y)]);
     }
     let [left, right, low, high] = found?;
-    if axes.unit {
+    if axes.unit_square {
         return Some((0.0..1.0, 0.0..1.0));
     }
     let room = |low: f64, high: f64| if high > low { (high - low) * 0.04 } else { low.abs() * 0.1 + 0.5 };
@@ -177,15 +183,15 @@ fn ranges(axes: &Axes, points: impl Iterator<Item = (f64, f64)>) -> Option<(Rang
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 type Chart<'a, 'b> =
     ChartContext<'a, SVGBackend<'b>, Cartesian2d<plotters::coord::types::RangedCoordf64, plotters::coord::types::RangedCoordf64>>;
-type Drawn<T> = Result<T, Box<dyn std::error::Error>>;
+type DrawResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-fn frame<'a, 'b>(root: &'a Area<'b>, axes: &Axes, x: Range, y: Range) -> Drawn<Chart<'a, 'b>>
+fn draw_axes<'a, 'b>(root: &'a Area<'b>, axes: &ChartAxes, x: Range, y: Range) -> DrawResult<Chart<'a, 'b>>
 where
     'b: 'a,
 {
     let mut chart = ChartBuilder::on(root).margin(10).x_label_area_size(42).y_label_area_size(62).build_cartesian_2d(x, y)?;
-    let font = || ("sans-serif", 13).into_font().color(&INK);
-    let label = |x: &f64| tick(*x);
+    let font = || ("sans-serif", 13).into_font().color(&FOREGROUND);
+    let label = |x: &f64| format_tick(*x);
     chart
         .configure_mesh()
         .x_desc(axes.x)
@@ -206,14 +212,14 @@ where
 /// Runs `draw` and replaces the placeholder colors in its SVG with CSS values.
 ///
 /// Returns `None` if `plotters` fails, in which case the chart is omitted.
-fn drawn(draw: impl FnOnce(&mut String) -> Drawn<()>) -> Option<String> {
+fn render_svg(draw: impl FnOnce(&mut String) -> DrawResult<()>) -> Option<String> {
     let mut text = String::new();
     draw(&mut text).ok()?;
-    Some(NAMES.iter().fold(text, |text, (color, name)| text.replace(color, name)))
+    Some(CSS_COLORS.iter().fold(text, |text, (color, name)| text.replace(color, name)))
 }
 
 /// Escapes text for use in HTML.
-pub fn plain(text: impl Display) -> String {
+pub fn escape_html(text: impl Display) -> String {
     text.to_string().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -222,22 +228,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_chart_holds_its_data_and_the_colours_of_the_page() {
-        let axes = Axes { x: "x", y: "y", unit: false };
-        let line = |points: Vec<(f64, f64)>| Line { name: "loss", points, faint: false };
-        let curve = lines(&axes, &[line(vec![(0.0, 3.0), (1.0, 2.0), (2.0, 1.5)])]).expect("points");
+    fn charts_contain_their_data_and_use_theme_colors() {
+        let axes = ChartAxes { x: "x", y: "y", unit_square: false };
+        let line = |points: Vec<(f64, f64)>| ChartSeries { name: "loss", points, faint: false };
+        let curve = line_chart(&axes, &[line(vec![(0.0, 3.0), (1.0, 2.0), (2.0, 1.5)])]).expect("points");
         // The legend's line has two points.
         let is_data = |tag: &str| tag.starts_with("polyline") && tag.contains("var(--first)") && tag.matches(',').count() == 3;
         assert!(curve.split('<').any(is_data) && curve.contains("loss"), "{curve}");
-        let dots = points(&axes, &[(1.0, 1.1), (2.0, 1.9), (3.0, 3.2)]).expect("points");
+        let dots = scatter_plot(&axes, &[(1.0, 1.1), (2.0, 1.9), (3.0, 3.2)]).expect("points");
         assert_eq!(dots.matches("<circle").count(), 3);
         let bins = histogram(&axes, &(0..300).map(|i| f64::from(i * 7 % 97)).collect::<Vec<_>>()).expect("values");
         assert!(bins.matches("<rect").count() >= 30);
-        let named = bars(&[("age <b>".to_owned(), 2.0), ("income".to_owned(), -1.0)]).expect("bars");
+        let named = bar_chart(&[("age <b>".to_owned(), 2.0), ("income".to_owned(), -1.0)]).expect("bars");
         assert!(named.contains("age &lt;b&gt;") && named.contains("var(--second)") && !named.contains("<b>"));
         for text in [curve, dots, bins, named] {
             assert!(!text.contains("#010203") && !text.contains("#040506"));
         }
-        assert!(lines(&axes, &[line(Vec::new())]).is_none() && histogram(&axes, &[1.0, 1.0]).is_none() && bars(&[]).is_none());
+        assert!(
+            line_chart(&axes, &[line(Vec::new())]).is_none()
+                && histogram(&axes, &[1.0, 1.0]).is_none()
+                && bar_chart(&[]).is_none()
+        );
     }
 }

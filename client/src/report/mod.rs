@@ -2,59 +2,59 @@
 //!
 //! The report is one self-contained, printable page that loads no external resources.
 
-mod at_work;
-mod card;
+mod analysis;
 mod charts;
-mod findings;
-mod quality;
+mod evaluation;
+mod model_card;
+mod monitoring;
 mod recipe;
 
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_records::job_result::{
     JobResult, LimitResult, MetricValues, ModelIdentity, PREPARED_ROWS, PhaseDuration, RankingCriterion, ResultState,
 };
-use sheaf_records::observation::Observation;
+use sheaf_records::observation::MonitoringObservation;
 
 use crate::render::format;
-pub use card::card;
-use charts::{Axes, Line, bars, lines, number, plain};
+use charts::{ChartAxes, ChartSeries, bar_chart, escape_html, format_number, line_chart};
+pub use model_card::render_model_card;
 
 /// Maximum number of rows in a table. A note below the table counts the omitted rows.
-const MOST_ROWS: usize = 40;
+const MAX_TABLE_ROWS: usize = 40;
 
 /// Renders the report for a job result, which is the object that `-o json` prints. Every key is optional.
-pub fn page(result: &JobResult, observations: &[Observation]) -> String {
+pub fn render_report(result: &JobResult, observations: &[MonitoringObservation]) -> String {
     let name = result.name.as_deref().unwrap_or("job");
     let sections = [
-        head(result),
-        section("Monitoring", result.monitor.as_ref().and_then(|newest| at_work::seen(newest, observations))),
-        measures(result),
-        section("Backtests", findings::backtests(result)),
-        section("Data and split", recipe::data(result)),
-        section("Data quality checks", checks(result)),
-        section("Feature engineering", recipe::steps(result)),
-        section("Hyperparameter search", findings::search(result)),
-        section("Calibration and decision threshold", findings::decision(result)),
-        section("Confidence intervals", findings::certainty(result)),
-        section("Evaluation plots", quality::charts(result)),
-        section("Confusion matrix", quality::confusion(result)),
-        section("Metrics by slice", findings::groups(result)),
-        section("Feature importance", features(result)),
-        section("Permutation feature importance and partial dependence", findings::explanation(result)),
-        section("Training", training(result)),
-        section("Time breakdown", time(result)),
-        section("Warnings", warnings(result)),
-        section("Lineage", origin(result)),
+        page_header(result),
+        section("Monitoring", result.monitor.as_ref().and_then(|newest| monitoring::monitoring_section(newest, observations))),
+        metrics_summary(result),
+        section("Backtests", analysis::backtests(result)),
+        section("Data and split", recipe::data_and_split(result)),
+        section("Data quality checks", checks_table(result)),
+        section("Feature engineering", recipe::feature_steps(result)),
+        section("Hyperparameter search", analysis::hyperparameter_search(result)),
+        section("Calibration and decision threshold", analysis::decision_threshold(result)),
+        section("Confidence intervals", analysis::confidence_intervals(result)),
+        section("Evaluation plots", evaluation::evaluation_plots(result)),
+        section("Confusion matrix", evaluation::confusion_matrix(result)),
+        section("Metrics by slice", analysis::metrics_by_slice(result)),
+        section("Feature importance", feature_importance_chart(result)),
+        section("Permutation feature importance and partial dependence", analysis::explanation_charts(result)),
+        section("Training", learning_curve(result)),
+        section("Time breakdown", timing_chart(result)),
+        section("Warnings", warning_list(result)),
+        section("Lineage", lineage_table(result)),
     ];
-    document(name, sections)
+    html_document(name, sections)
 }
 
-fn document(name: &str, sections: impl IntoIterator<Item = Option<String>>) -> String {
+fn html_document(name: &str, sections: impl IntoIterator<Item = Option<String>>) -> String {
     let body: String = sections.into_iter().flatten().collect();
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\n\
          <title>{title}</title>\n<style>\n{style}</style></head>\n<body>\n{body}</body></html>\n",
-        title = plain(name),
+        title = escape_html(name),
         style = include_str!("page.css"),
     )
 }
@@ -68,7 +68,7 @@ fn figure(title: &str, svg: Option<String>) -> Option<String> {
     svg.map(|svg| format!("<figure><figcaption>{title}</figcaption>{svg}</figure>\n"))
 }
 
-fn charts_of(figures: impl IntoIterator<Item = Option<String>>) -> Option<String> {
+fn chart_grid(figures: impl IntoIterator<Item = Option<String>>) -> Option<String> {
     let figures: String = figures.into_iter().flatten().collect();
     (!figures.is_empty()).then(|| format!("<div class=\"charts\">{figures}</div>\n"))
 }
@@ -81,50 +81,52 @@ fn table(heads: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
         return None;
     }
     let class = |is_number: bool| if is_number { " class=\"number\"" } else { "" };
-    let head: String = heads.iter().map(|(name, is_number)| format!("<th{}>{}</th>", class(*is_number), plain(name))).collect();
+    let head: String =
+        heads.iter().map(|(name, is_number)| format!("<th{}>{}</th>", class(*is_number), escape_html(name))).collect();
     let cells = |row: &Vec<String>| -> String {
         let cells: String =
             row.iter().zip(heads).map(|(cell, (_, is_number))| format!("<td{}>{cell}</td>", class(*is_number))).collect();
         format!("<tr>{cells}</tr>\n")
     };
-    let body: String = rows.iter().take(MOST_ROWS).map(cells).collect();
-    let more = if rows.len() > MOST_ROWS {
-        format!("<p class=\"quiet\">and {} more</p>", rows.len() - MOST_ROWS)
+    let body: String = rows.iter().take(MAX_TABLE_ROWS).map(cells).collect();
+    let more = if rows.len() > MAX_TABLE_ROWS {
+        format!("<p class=\"quiet\">and {} more</p>", rows.len() - MAX_TABLE_ROWS)
     } else {
         String::new()
     };
     Some(format!("<div class=\"table\"><table><thead><tr>{head}</tr></thead><tbody>\n{body}</tbody></table></div>{more}\n"))
 }
 
-fn head(result: &JobResult) -> Option<String> {
-    let name = plain(result.name.as_deref().unwrap_or("job"));
+fn page_header(result: &JobResult) -> Option<String> {
+    let name = escape_html(result.name.as_deref().unwrap_or("job"));
     let Some(state) = result.state else { return Some(format!("<header><h1>{name}</h1></header>\n")) };
     let class = if state == ResultState::Succeeded { "good" } else { "bad" };
     let rows = result.row_count(PREPARED_ROWS).map_or(String::new(), |rows| format!(" · {} rows", format::count(rows)));
     let seconds = result.total_seconds();
-    let error = result.error.as_ref().map_or(String::new(), |error| format!("<p class=\"bad\">{}</p>", plain(error)));
+    let error = result.error.as_ref().map_or(String::new(), |error| format!("<p class=\"bad\">{}</p>", escape_html(error)));
     Some(format!(
-        "<header><h1>{name}</h1><p><span class=\"{class}\">{}</span><span class=\"quiet\">{rows} · {}</span></p>{error}</header>\n",
+        "<header><h1>{name}</h1><p><span class=\"{class}\">{}</span><span class=\"quiet\">{rows} · \
+         {}</span></p>{error}</header>\n",
         state.name(),
         format::seconds(seconds)
     ))
 }
 
 /// Renders the headline metrics of the last data split, a table of all metrics, and the metric thresholds.
-fn measures(result: &JobResult) -> Option<String> {
+fn metrics_summary(result: &JobResult) -> Option<String> {
     let order = ["train", "validation", "folds", "test"];
     let mut segments: Vec<(&str, &MetricValues)> =
         result.metrics.iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
     segments.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
     let (last, best) = segments.last()?;
-    let shown = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), number);
+    let shown = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), format_number);
     let large: String =
-        best.iter().take(6).map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(*value), plain(name))).collect();
+        best.iter().take(6).map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(*value), escape_html(name))).collect();
     let names: Vec<&String> = best.keys().collect();
     let heads: Vec<(&str, bool)> =
         std::iter::once(("metric", false)).chain(segments.iter().map(|(name, _)| (*name, true))).collect();
     let row = |name: &&String| {
-        std::iter::once(plain(name))
+        std::iter::once(escape_html(name))
             .chain(segments.iter().map(|(_, values)| shown(values.get(*name).copied().flatten())))
             .collect()
     };
@@ -132,50 +134,51 @@ fn measures(result: &JobResult) -> Option<String> {
     let count = |segment: &str| result.row_count(segment).map_or_else(|| "–".to_owned(), format::count);
     rows.push(std::iter::once("rows".to_owned()).chain(segments.iter().map(|(name, _)| count(name))).collect());
     let limit = |limit: &LimitResult| {
-        let side = |bound: Option<f64>, word: &str| bound.map(|x| format!("{word} {}", number(x)));
+        let side = |bound: Option<f64>, word: &str| bound.map(|x| format!("{word} {}", format_number(x)));
         let wanted: Vec<String> = [side(limit.min, "at least"), side(limit.max, "at most")].into_iter().flatten().collect();
-        vec![plain(&limit.name), shown(limit.value), wanted.join(", "), passed(limit.passed)]
+        vec![escape_html(&limit.name), shown(limit.value), wanted.join(", "), status_badge(limit.passed)]
     };
     let limits: Vec<Vec<String>> = result.limits.iter().flatten().map(limit).collect();
-    let limits = table(&[("metric threshold", false), ("value", true), ("required", false), ("", false)], &limits).unwrap_or_default();
+    let limits =
+        table(&[("metric threshold", false), ("value", true), ("required", false), ("", false)], &limits).unwrap_or_default();
     Some(format!(
         "<p class=\"quiet\">Data split: {}</p><div class=\"numbers\">{large}</div>\n{}{limits}",
-        plain(last),
+        escape_html(last),
         table(&heads, &rows)?
     ))
 }
 
-fn passed(is_passed: bool) -> String {
+fn status_badge(is_passed: bool) -> String {
     if is_passed { "<span class=\"good\">passed</span>" } else { "<span class=\"bad\">failed</span>" }.to_owned()
 }
 
-fn checks(result: &JobResult) -> Option<String> {
+fn checks_table(result: &JobResult) -> Option<String> {
     let row = |check: &CheckOutcome| {
-        vec![plain(&check.name), passed(check.passed), format::count(check.violations), plain(&check.message)]
+        vec![escape_html(&check.name), status_badge(check.passed), format::count(check.violations), escape_html(&check.message)]
     };
     let rows: Vec<Vec<String>> = result.checks.iter().flatten().map(row).collect();
     table(&[("check", false), ("", false), ("failing rows", true), ("message", false)], &rows)
 }
 
-fn features(result: &JobResult) -> Option<String> {
+fn feature_importance_chart(result: &JobResult) -> Option<String> {
     let found = result.features.as_ref()?;
     let largest: Vec<(String, f64)> = found.largest.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect();
     let title = match found.by {
         RankingCriterion::Gain => "Feature importance (total split gain)",
         RankingCriterion::Coefficient => "Largest coefficients (in original feature units)",
     };
-    charts_of([figure(title, bars(&largest))])
+    chart_grid([figure(title, bar_chart(&largest))])
 }
 
-fn training(result: &JobResult) -> Option<String> {
+fn learning_curve(result: &JobResult) -> Option<String> {
     let training = result.training.get()?;
-    let curve = |losses: &[Option<f64>], name: &'static str| Line {
+    let curve = |losses: &[Option<f64>], name: &'static str| ChartSeries {
         name,
         points: losses.iter().flatten().copied().enumerate().map(|(step, loss)| (step as f64 + 1.0, loss)).collect(),
         faint: false,
     };
-    let axes = Axes { x: "step", y: "loss", unit: false };
-    let drawn = lines(&axes, &[curve(&training.loss, "training loss"), curve(&training.validation_loss, "validation loss")]);
+    let axes = ChartAxes { x: "step", y: "loss", unit_square: false };
+    let drawn = line_chart(&axes, &[curve(&training.loss, "training loss"), curve(&training.validation_loss, "validation loss")]);
     let said = |value: String, name: &str| vec![name.to_owned(), value];
     let iterations = training.iterations.to_string();
     let rows = match &training.unit {
@@ -186,21 +189,21 @@ fn training(result: &JobResult) -> Option<String> {
     };
     let rows: Vec<Vec<String>> = rows.into_iter().flatten().collect();
     let facts = table(&[("", false), ("", false)], &rows).unwrap_or_default();
-    charts_of([figure("Learning curve", drawn)]).map(|charts| charts + &facts)
+    chart_grid([figure("Learning curve", drawn)]).map(|charts| charts + &facts)
 }
 
-fn time(result: &JobResult) -> Option<String> {
+fn timing_chart(result: &JobResult) -> Option<String> {
     let phase = |phase: &PhaseDuration| (phase.name.clone(), (phase.seconds * 1e3).ceil() / 1e3);
     let phases: Vec<(String, f64)> = result.phases.iter().flatten().map(phase).collect();
-    charts_of([figure("Time per phase (seconds)", bars(&phases))])
+    chart_grid([figure("Time per phase (seconds)", bar_chart(&phases))])
 }
 
-fn warnings(result: &JobResult) -> Option<String> {
-    let items: String = result.warnings.iter().flatten().map(|text| format!("<li>{}</li>", plain(text))).collect();
+fn warning_list(result: &JobResult) -> Option<String> {
+    let items: String = result.warnings.iter().flatten().map(|text| format!("<li>{}</li>", escape_html(text))).collect();
     (!items.is_empty()).then(|| format!("<ul>{items}</ul>\n"))
 }
 
-fn origin(result: &JobResult) -> Option<String> {
+fn lineage_table(result: &JobResult) -> Option<String> {
     let model = result.model.get();
     let published = model.and_then(ModelIdentity::published_reference);
     let facts = [
@@ -210,10 +213,10 @@ fn origin(result: &JobResult) -> Option<String> {
         ("trigger", result.trigger.clone()),
         ("model hash", model.map(|model| model.sha256.clone())),
         ("data fingerprint", result.data.clone()),
-        ("parameters", result.params.as_ref().and_then(recipe::parameters)),
+        ("parameters", result.params.as_ref().and_then(recipe::format_parameters)),
     ];
     let row = |(name, value): (&str, Option<String>)| {
-        value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", plain(value))])
+        value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", escape_html(value))])
     };
     let rows: Vec<Vec<String>> = facts.into_iter().filter_map(row).collect();
     table(&[("", false), ("", false)], &rows)
@@ -227,7 +230,7 @@ mod tests {
     use crate::render::parse_result;
 
     #[test]
-    fn a_page_has_a_chart_for_all_that_a_result_says() {
+    fn report_includes_every_available_chart() {
         let scores: Vec<[f64; 3]> = (0..50).map(|i| [1.0 - f64::from(i) / 50.0, f64::from(50 - i), f64::from(i)]).collect();
         let result = json!({
             "name": "fraud <&>", "state": "succeeded", "rows": {"prepared": 1000, "test": 100}, "job": "01J",
@@ -239,19 +242,19 @@ mod tests {
             "phases": [{"name": "prepare", "seconds": 1.5}, {"name": "train", "seconds": 4.0}], "warnings": ["look <here>"],
             "model": {"name": "fraud", "version": 3, "sha256": "ab"},
         });
-        let page = page(&parse_result(result), &[]);
+        let page = render_report(&parse_result(result), &[]);
         assert_eq!(page.matches("<svg").count(), 6, "ROC, precision and recall, calibration, features, loss, time");
         for part in ["fraud &lt;&amp;&gt;", "0.910", "look &lt;here&gt;", "fraud@3", "prefers-color-scheme: dark", "@media print"]
         {
             assert!(page.contains(part), "{part}");
         }
         assert!(!page.contains("http://") || page.matches("http://").count() == page.matches("http://www.w3.org").count());
-        assert!(super::page(&JobResult::default(), &[]).contains("<h1>job</h1>"));
+        assert!(super::render_report(&JobResult::default(), &[]).contains("<h1>job</h1>"));
     }
 
     #[test]
-    fn rows_add_up_and_nothing_reads_like_a_program() {
-        let page = page(
+    fn split_counts_add_up_and_values_are_human_readable() {
+        let page = render_report(
             &parse_result(json!({
                 "recipe": {"target": "y"}, "rows": {"prepared": 1000, "train": 600, "test": 277},
                 "params": {"data": {"text": "here"}, "leak": {"bool": false}}, "phases": [{"name": "plan", "seconds": 4.2e-4}],

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_job::Param;
+use sheaf_job::JobParam;
 use sheaf_records::job_result::{JobResult, PREPARED_ROWS, RecipeStep};
 
-use super::charts::plain;
+use super::charts::escape_html;
 use super::table;
 use crate::render::format;
 
-pub fn data(result: &JobResult) -> Option<String> {
+pub fn data_and_split(result: &JobResult) -> Option<String> {
     let recipe = result.recipe.as_ref()?;
     let said = [
         ("tables", Some(recipe.tables.join(", "))),
@@ -20,7 +20,8 @@ pub fn data(result: &JobResult) -> Option<String> {
         ("target_transform", recipe.target_transform.map(|transform| transform.name().to_owned())),
         ("split", Some(recipe.split.clone())),
     ];
-    let facts: Vec<Vec<String>> = said.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), plain(value?)])).collect();
+    let facts: Vec<Vec<String>> =
+        said.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), escape_html(value?)])).collect();
     let all = result.row_count(PREPARED_ROWS)?;
     let counted = |name| Some((name, result.row_count(name)?));
     let used: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(counted).collect();
@@ -34,29 +35,30 @@ pub fn data(result: &JobResult) -> Option<String> {
     Some(table(&[("", false), ("", false)], &facts)? + &segments)
 }
 
-pub fn steps(result: &JobResult) -> Option<String> {
-    let row = |step: &RecipeStep| vec![plain(&step.name), format!("<code>{}</code>", plain(written(&step.arguments)))];
+pub fn feature_steps(result: &JobResult) -> Option<String> {
+    let row =
+        |step: &RecipeStep| vec![escape_html(&step.name), format!("<code>{}</code>", escape_html(format_plain(&step.arguments)))];
     table(&[("step", false), ("arguments", false)], &result.recipe.as_ref()?.steps.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Formats the parameters of a run. Each value is stored as an object whose only key is the name of its type.
-pub fn parameters(params: &BTreeMap<String, Param>) -> Option<String> {
-    let of = |(name, param): (&String, &Param)| {
+pub fn format_parameters(params: &BTreeMap<String, JobParam>) -> Option<String> {
+    let of = |(name, param): (&String, &JobParam)| {
         let typed = json!(param);
         let value = typed.as_object().and_then(|typed| typed.values().next()).unwrap_or(&typed);
-        format!("{name}: {}", written(value))
+        format!("{name}: {}", format_plain(value))
     };
     Some(params.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
 }
 
 /// Formats a JSON value without quotes, brackets or braces.
-fn written(value: &Value) -> String {
+fn format_plain(value: &Value) -> String {
     match value {
         Value::String(word) => word.clone(),
-        Value::Array(items) => items.iter().map(written).collect::<Vec<_>>().join(", "),
+        Value::Array(items) => items.iter().map(format_plain).collect::<Vec<_>>().join(", "),
         Value::Object(keys) => {
             let said = keys.iter().filter(|(_, value)| !value.is_null());
-            said.map(|(key, value)| format!("{key}: {}", written(value))).collect::<Vec<_>>().join("; ")
+            said.map(|(key, value)| format!("{key}: {}", format_plain(value))).collect::<Vec<_>>().join("; ")
         }
         other => other.to_string(),
     }

@@ -7,79 +7,84 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use tempfile::NamedTempFile;
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// Size of the write buffer in bytes.
-const BUFFER: usize = 1 << 18;
+const BUFFER_BYTES: usize = 1 << 18;
 
 /// A buffered destination for output.
-pub struct Sink {
-    inner: Inner,
-    closed: Closed,
+pub struct OutputSink {
+    inner: Destination,
+    closed: BrokenPipeFlag,
 }
 
 /// A shared flag that is set when the reader closes the pipe, as `head` does.
 #[derive(Debug, Clone, Default)]
-pub struct Closed(Arc<AtomicBool>);
+pub struct BrokenPipeFlag(Arc<AtomicBool>);
 
-impl Closed {
+impl BrokenPipeFlag {
     /// Returns true if the reader has closed the pipe.
     pub fn is_closed(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-enum Inner {
+enum Destination {
     Stdout(BufWriter<io::Stdout>),
     File { path: PathBuf, file: BufWriter<NamedTempFile> },
 }
 
-impl Sink {
+impl OutputSink {
     /// Creates a sink for standard output.
     pub fn stdout() -> Self {
-        Self { inner: Inner::Stdout(BufWriter::with_capacity(BUFFER, io::stdout())), closed: Closed::default() }
+        Self {
+            inner: Destination::Stdout(BufWriter::with_capacity(BUFFER_BYTES, io::stdout())),
+            closed: BrokenPipeFlag::default(),
+        }
     }
 
     /// Creates a sink that writes to a temporary file. [`OutputSink::commit`] renames it to `path`, which is unchanged
     /// until then.
-    pub fn file(path: &Path) -> Result<Self, Failure> {
-        let refused = |e: io::Error| {
-            let exit = if e.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
-            Failure::new(exit, format!("--to {}: {e}", path.display()))
+    pub fn file(path: &Path) -> Result<Self, CommandError> {
+        let open_error = |e: io::Error| {
+            let exit = if e.kind() == io::ErrorKind::NotFound { ExitReason::NotFound } else { ExitReason::Usage };
+            CommandError::new(exit, format!("--to {}: {e}", path.display()))
         };
         if path.is_dir() {
-            return Err(Failure::usage(format!("--to {}: expected a file, got a directory", path.display())));
+            return Err(CommandError::usage(format!("--to {}: expected a file, got a directory", path.display())));
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut builder = tempfile::Builder::new();
         // Use the default mode for new files, to which the umask applies.
-        let file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).map_err(refused)?;
-        let file = BufWriter::with_capacity(BUFFER, file);
-        Ok(Self { inner: Inner::File { path: path.to_owned(), file }, closed: Closed::default() })
+        let file =
+            builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).map_err(open_error)?;
+        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
+        Ok(Self { inner: Destination::File { path: path.to_owned(), file }, closed: BrokenPipeFlag::default() })
     }
 
     /// Returns the broken-pipe flag, which remains usable after the sink has moved into a writer.
-    pub fn closed(&self) -> Closed {
+    pub fn closed(&self) -> BrokenPipeFlag {
         self.closed.clone()
     }
 
     /// Flushes the output and renames the file to its final name.
-    pub fn commit(mut self) -> Result<(), Failure> {
+    pub fn commit(mut self) -> Result<(), CommandError> {
         match self.flush() {
             Err(_) if self.closed.is_closed() => return Ok(()),
             flushed => flushed.map_err(write_failure)?,
         }
-        let Inner::File { path, file } = self.inner else { return Ok(()) };
+        let Destination::File { path, file } = self.inner else { return Ok(()) };
         let file = file.into_inner().map_err(|e| write_failure(e.into_error()))?;
         file.as_file().sync_all().map_err(write_failure)?;
-        file.persist(&path).map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {}", path.display(), e.error)))?;
+        file.persist(&path)
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {}", path.display(), e.error)))?;
         Ok(())
     }
 
-    fn note(&mut self, result: io::Result<usize>) -> io::Result<usize> {
+    fn detect_broken_pipe(&mut self, result: io::Result<usize>) -> io::Result<usize> {
         if matches!(&result, Err(e) if e.kind() == io::ErrorKind::BrokenPipe) {
             self.closed.0.store(true, Ordering::Relaxed);
         }
@@ -88,25 +93,25 @@ impl Sink {
 }
 
 /// Converts a write error to a command error.
-pub fn write_failure(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Failed, format!("failed to write the output: {error}"))
+pub fn write_failure(error: impl std::fmt::Display) -> CommandError {
+    CommandError::new(ExitReason::Failed, format!("failed to write the output: {error}"))
 }
 
-impl Write for Sink {
+impl Write for OutputSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let result = match &mut self.inner {
-            Inner::Stdout(out) => out.write(bytes),
-            Inner::File { file, .. } => file.write(bytes),
+            Destination::Stdout(out) => out.write(bytes),
+            Destination::File { file, .. } => file.write(bytes),
         };
-        self.note(result)
+        self.detect_broken_pipe(result)
     }
 
     fn flush(&mut self) -> io::Result<()> {
         let result = match &mut self.inner {
-            Inner::Stdout(out) => out.flush(),
-            Inner::File { file, .. } => file.flush(),
+            Destination::Stdout(out) => out.flush(),
+            Destination::File { file, .. } => file.flush(),
         };
-        self.note(result.map(|()| 0)).map(drop)
+        self.detect_broken_pipe(result.map(|()| 0)).map(drop)
     }
 }
 
@@ -116,15 +121,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_appears_as_a_whole_or_not_at_all() {
+    fn file_is_committed_atomically() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out.csv");
         std::fs::write(&path, "old").unwrap();
-        let mut broken_off = Sink::file(&path).unwrap();
-        broken_off.write_all(b"half").unwrap();
-        drop(broken_off);
+        let mut abandoned = OutputSink::file(&path).unwrap();
+        abandoned.write_all(b"half").unwrap();
+        drop(abandoned);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
-        let mut sink = Sink::file(&path).unwrap();
+        let mut sink = OutputSink::file(&path).unwrap();
         sink.write_all(b"new").unwrap();
         sink.commit().unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "new");
@@ -133,10 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_none_is_said() {
+    fn invalid_destinations_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
-        let error = |path: &Path| Sink::file(path).map(drop).unwrap_err();
+        let error = |path: &Path| OutputSink::file(path).map(drop).unwrap_err();
         assert!(error(folder.path()).message.ends_with("expected a file, got a directory"));
-        assert_eq!(error(&folder.path().join("none/out.csv")).exit, Exit::NotFound);
+        assert_eq!(error(&folder.path().join("none/out.csv")).exit, ExitReason::NotFound);
     }
 }

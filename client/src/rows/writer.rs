@@ -18,12 +18,12 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
-use super::{in_utc, replaced, write_failure};
+use super::{cast_columns, convert_to_utc, write_failure};
 use crate::cli::RowFormat;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// Writes record batches in a machine-readable format.
-pub enum Writer<W: Write + Send> {
+pub enum RowWriter<W: Write + Send> {
     /// JSON lines.
     Json(Box<JsonWriter<W, LineDelimited>>),
     /// CSV with a header.
@@ -34,17 +34,17 @@ pub enum Writer<W: Write + Send> {
     Arrow(Box<StreamWriter<W>>),
 }
 
-impl<W: Write + Send> Writer<W> {
+impl<W: Write + Send> RowWriter<W> {
     /// Creates a writer. Fails for the table format, which is rendered separately.
-    pub fn new(format: RowFormat, schema: &SchemaRef, sink: W) -> Result<Self, Failure> {
+    pub fn new(format: RowFormat, schema: &SchemaRef, sink: W) -> Result<Self, CommandError> {
         match format {
-            RowFormat::Table => Err(Failure::usage("the table format can only be printed")),
+            RowFormat::Table => Err(CommandError::usage("the table format can only be printed")),
             RowFormat::Json => Ok(Self::Json(Box::new(WriterBuilder::new().with_explicit_nulls(true).build(sink)))),
             RowFormat::Csv => {
                 let mut writer = csv::WriterBuilder::new().with_header(true).build(sink);
                 // Write the header now, so that it is present even if there are no rows.
                 writer
-                    .write(&flat(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?)
+                    .write(&flatten_for_csv(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?)
                     .map_err(write_failure)?;
                 Ok(Self::Csv(Box::new(writer)))
             }
@@ -58,17 +58,17 @@ impl<W: Write + Send> Writer<W> {
     }
 
     /// Writes a record batch.
-    pub fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
+    pub fn write(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
         match self {
-            Self::Json(writer) => in_utc(rows).and_then(|rows| writer.write(&rows)).map_err(write_failure),
-            Self::Csv(writer) => flat(rows).and_then(|rows| writer.write(&rows)).map_err(write_failure),
+            Self::Json(writer) => convert_to_utc(rows).and_then(|rows| writer.write(&rows)).map_err(write_failure),
+            Self::Csv(writer) => flatten_for_csv(rows).and_then(|rows| writer.write(&rows)).map_err(write_failure),
             Self::Parquet(writer) => writer.write(rows).map_err(write_failure),
             Self::Arrow(writer) => writer.write(rows).map_err(write_failure),
         }
     }
 
     /// Completes the output and returns the sink.
-    pub fn finish(self) -> Result<W, Failure> {
+    pub fn finish(self) -> Result<W, CommandError> {
         match self {
             Self::Json(mut writer) => writer.finish().map(|()| writer.into_inner()).map_err(write_failure),
             Self::Csv(writer) => Ok(writer.into_inner()),
@@ -80,9 +80,9 @@ impl<W: Write + Send> Writer<W> {
 }
 
 /// Prepares rows for CSV: converts timestamps to UTC, and nested, dictionary and interval columns to strings.
-fn flat(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+fn flatten_for_csv(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let plain = |kind: &DataType| !kind.is_nested() && !matches!(kind, DataType::Dictionary(..) | DataType::Interval(_));
-    replaced(&in_utc(rows)?, |field| (!plain(field.data_type())).then_some(DataType::Utf8))
+    cast_columns(&convert_to_utc(rows)?, |field| (!plain(field.data_type())).then_some(DataType::Utf8))
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     use crate::rows::samples;
 
     fn written(format: RowFormat, rows: &[RecordBatch]) -> Vec<u8> {
-        let mut writer = Writer::new(format, &samples::rows().schema(), Vec::new()).unwrap();
+        let mut writer = RowWriter::new(format, &samples::rows().schema(), Vec::new()).unwrap();
         rows.iter().for_each(|rows| writer.write(rows).unwrap());
         writer.finish().unwrap()
     }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_with_names_even_without_rows() {
+    fn csv_has_a_header_even_without_rows() {
         let header = "id,x,price,flag,note,day,at,seen,list\n";
         let expected = concat!(
             "1,0.1,12345.00,true,\"a, \"\"b\"\"\nc\",2026-11-01,2026-11-01T12:34:56Z,2026-11-01T12:34:56.250Z,\"[1, ]\"\n",
@@ -130,19 +130,20 @@ mod tests {
     }
 
     #[test]
-    fn parquet_gives_the_rows_back() {
+    fn parquet_round_trips() {
         for rows in [vec![samples::rows(), samples::rows()], vec![]] {
             let mut file = tempfile::tempfile().unwrap();
             file.write_all(&written(RowFormat::Parquet, &rows)).unwrap();
             let reader = ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap();
             let found: Vec<RecordBatch> = reader.collect::<Result<_, _>>().unwrap();
-            let whole = |batches: &[RecordBatch]| arrow::compute::concat_batches(&samples::rows().schema(), batches).unwrap();
-            assert_eq!(whole(&found), whole(&rows));
+            let concatenated =
+                |batches: &[RecordBatch]| arrow::compute::concat_batches(&samples::rows().schema(), batches).unwrap();
+            assert_eq!(concatenated(&found), concatenated(&rows));
         }
     }
 
     #[test]
-    fn arrow_gives_the_batches_back() {
+    fn arrow_stream_round_trips() {
         for rows in [vec![samples::rows(), samples::rows()], vec![]] {
             let stream = written(RowFormat::Arrow, &rows);
             let reader = StreamReader::try_new(stream.as_slice(), None).unwrap();

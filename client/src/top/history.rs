@@ -2,33 +2,33 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::snapshot::{Shares, Snapshot};
+use super::snapshot::{ActivityTimes, ClusterSnapshot};
 
 /// Maximum number of loss values that are retained per job.
-const LOSSES: usize = 240;
+const MAX_LOSSES: usize = 240;
 
 /// Number of snapshots in the sliding window of worker timings, which covers about five seconds.
-const RECENT: usize = 10;
+const WINDOW_SNAPSHOTS: usize = 10;
 
 /// Values accumulated since the dashboard was opened.
 #[derive(Debug, Clone, Default)]
-pub struct History {
+pub struct SnapshotHistory {
     losses: BTreeMap<String, Vec<(u64, f64)>>,
-    spent: BTreeMap<u64, VecDeque<Shares>>,
+    worker_times: BTreeMap<u64, VecDeque<ActivityTimes>>,
 }
 
-impl History {
+impl SnapshotHistory {
     /// Records a snapshot, and forgets the jobs and workers that are no longer in it.
-    pub fn add(&mut self, snapshot: &Snapshot) {
+    pub fn add(&mut self, snapshot: &ClusterSnapshot) {
         self.losses.retain(|job, _| snapshot.jobs.iter().any(|known| known.job == *job));
-        self.spent.retain(|worker, _| snapshot.workers.iter().any(|known| known.worker == *worker));
+        self.worker_times.retain(|worker, _| snapshot.workers.iter().any(|known| known.worker == *worker));
         for job in &snapshot.jobs {
             let (Some(step), Some(loss)) = (job.step, job.loss) else { continue };
             let losses = self.losses.entry(job.job.clone()).or_default();
             if losses.last().is_none_or(|(last, _)| *last != step) {
                 losses.push((step, loss));
             }
-            if losses.len() > LOSSES {
+            if losses.len() > MAX_LOSSES {
                 // Drop every second value, so that the curve still spans the whole run.
                 let mut kept = false;
                 losses.retain(|_| {
@@ -38,9 +38,9 @@ impl History {
             }
         }
         for worker in &snapshot.workers {
-            let spent = self.spent.entry(worker.worker).or_default();
+            let spent = self.worker_times.entry(worker.worker).or_default();
             spent.push_back(worker.spent);
-            if spent.len() > RECENT {
+            if spent.len() > WINDOW_SNAPSHOTS {
                 spent.pop_front();
             }
         }
@@ -52,13 +52,13 @@ impl History {
     }
 
     /// Returns how a worker spent the last few seconds, or its totals since joining if there is only one snapshot.
-    pub fn recent(&self, worker: u64) -> Shares {
-        let spent = self.spent.get(&worker);
+    pub fn recent_times(&self, worker: u64) -> ActivityTimes {
+        let spent = self.worker_times.get(&worker);
         let (first, last) = (spent.and_then(VecDeque::front), spent.and_then(VecDeque::back));
         match (first, last) {
             (Some(only), _) if spent.is_some_and(|spent| spent.len() == 1) => *only,
             (Some(first), Some(last)) => last.since(first),
-            _ => Shares::default(),
+            _ => ActivityTimes::default(),
         }
     }
 }

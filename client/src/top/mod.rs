@@ -12,18 +12,18 @@
 //! | `queries.rs` | Ad-hoc SQL queries and query stages |
 //! | `event_loop.rs` | Polling the cluster, reading keys and redrawing |
 
+mod event_loop;
 mod history;
-mod live;
 mod queries;
 mod screen;
 mod snapshot;
 mod tables;
 mod view;
 
-pub use history::History;
-pub use live::{Connect, live};
-pub use screen::{Order, Pane, Screen};
-pub use snapshot::{JobRow, LogRow, Shares, Snapshot, WorkerRow, take};
+pub use event_loop::{ConnectFn, run_dashboard};
+pub use history::SnapshotHistory;
+pub use screen::{FocusedPane, ScreenState, UserCommand};
+pub use snapshot::{ActivityTimes, ClusterSnapshot, JobRow, LogRow, WorkerRow, fetch_snapshot};
 pub use view::draw;
 
 #[cfg(test)]

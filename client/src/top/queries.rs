@@ -7,21 +7,21 @@ use ratatui::text::Line;
 use serde::{Serialize as _, Serializer};
 use sheaf_proto::v1;
 
-use super::snapshot::{JobRow, Snapshot};
-use super::tables::{fit, stage_line};
-use crate::render::queries::{one_line, question_json, stages_json, took, who};
+use super::snapshot::{ClusterSnapshot, JobRow};
+use super::tables::{pad_or_truncate, stage_line};
+use crate::render::queries::{collapse_whitespace, format_elapsed, query_json, stages_json, submitter_name};
 
 /// Converts an ad-hoc query to a row of the jobs table.
-pub fn row(question: &v1::QuestionSummary) -> JobRow {
+pub fn query_row(query: &v1::QuestionSummary) -> JobRow {
     JobRow {
-        job: question.question.clone(),
-        name: who(question),
-        state: question.state.clone(),
+        job: query.question.clone(),
+        name: submitter_name(query),
+        state: query.state.clone(),
         phase: "sql".to_owned(),
-        done: question.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
-        total: question.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
-        note: question.waiting.clone(),
-        stages: question.stages.clone(),
+        done: query.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
+        total: query.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
+        note: query.waiting.clone(),
+        stages: query.stages.clone(),
         ..JobRow::default()
     }
 }
@@ -29,20 +29,26 @@ pub fn row(question: &v1::QuestionSummary) -> JobRow {
 /// Returns a title line and the stages of each query, with the selected query first.
 ///
 /// If `max_lines` is too small for every stage, only running stages are included.
-pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: usize) -> Vec<Line<'static>> {
-    let all = snapshot.query_lines() <= room;
+pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, max_lines: usize) -> Vec<Line<'static>> {
+    let all = snapshot.query_lines() <= max_lines;
     let mut rows = snapshot.rows();
     rows.sort_by_key(|row| Some(row.job.as_str()) != selected);
     let mut lines = Vec::new();
     for row in rows {
-        let title = match snapshot.question(&row.job) {
-            Some(question) => {
-                format!("{} by {}, {}: {}", row.job, row.name, took(question, snapshot.now_ms), one_line(&question.sql))
+        let title = match snapshot.find_query(&row.job) {
+            Some(query) => {
+                format!(
+                    "{} by {}, {}: {}",
+                    row.job,
+                    row.name,
+                    format_elapsed(query, snapshot.now_ms),
+                    collapse_whitespace(&query.sql)
+                )
             }
             None if row.stages.is_empty() => continue,
             None => format!("{} prepare query of {}", row.job, row.name),
         };
-        lines.push(Line::styled(fit(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
+        lines.push(Line::styled(pad_or_truncate(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
         for stage in row.stages.iter().filter(|stage| all || stage.state == "running") {
             let color = if stage.state == "running" { Color::Reset } else { Color::Gray };
             lines.push(Line::styled(stage_line(stage, width), Style::new().fg(color)));
@@ -52,8 +58,8 @@ pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: us
 }
 
 /// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
-pub fn write_questions<S: Serializer>(questions: &[v1::QuestionSummary], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(questions.iter().map(question_json))
+pub fn write_questions<S: Serializer>(queries: &[v1::QuestionSummary], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(queries.iter().map(query_json))
 }
 
 /// Serializes query stages in the JSON format of `sheaf jobs`.

@@ -4,20 +4,20 @@ use serde::Serialize;
 use sheaf_proto::v1;
 
 use super::queries;
-use crate::embedded::Client;
+use crate::embedded::JobClient;
 
 /// Maximum number of jobs to request. Unfinished jobs come first, then the newest.
-const JOBS: u32 = 200;
+const MAX_JOBS: u32 = 200;
 
 /// Maximum number of finished jobs that are shown.
-const ENDED: usize = 20;
+const MAX_FINISHED_JOBS: usize = 20;
 
 /// Number of log lines that are fetched for the selected job.
-const LINES: u32 = 100;
+const LOG_TAIL_LINES: u32 = 100;
 
 /// The state of a cluster at one moment. `sheaf top --once -o json` prints it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub struct Snapshot {
+pub struct ClusterSnapshot {
     /// The coordinator's address.
     pub address: String,
     /// The coordinator's version.
@@ -44,15 +44,15 @@ pub struct Snapshot {
     pub now_ms: u64,
 }
 
-impl Snapshot {
+impl ClusterSnapshot {
     /// Returns the rows of the jobs table: running jobs, then ad-hoc queries, then the other jobs.
     pub fn rows(&self) -> Vec<JobRow> {
         let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
-        running.iter().cloned().chain(self.questions.iter().map(queries::row)).chain(rest.iter().cloned()).collect()
+        running.iter().cloned().chain(self.questions.iter().map(queries::query_row)).chain(rest.iter().cloned()).collect()
     }
 
     /// Returns the ad-hoc query with this ID.
-    pub fn question(&self, id: &str) -> Option<&v1::QuestionSummary> {
+    pub fn find_query(&self, id: &str) -> Option<&v1::QuestionSummary> {
         self.questions.iter().find(|question| question.question == id)
     }
 
@@ -119,14 +119,14 @@ pub struct WorkerRow {
     /// The throughput over the last few seconds.
     pub rows_per_second: f64,
     /// The time per activity since the worker joined.
-    pub spent: Shares,
+    pub spent: ActivityTimes,
     /// The reason why the worker was last excluded from scheduling, or an empty string.
     pub trouble: String,
 }
 
 /// The time that a worker spent on each activity, in nanoseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Shares {
+pub struct ActivityTimes {
     /// Reading and encoding shards.
     pub read_ns: u64,
     /// Computing partial results.
@@ -137,9 +137,9 @@ pub struct Shares {
     pub wait_ns: u64,
 }
 
-impl Shares {
+impl ActivityTimes {
     /// Returns the times in the order read, compute, merge, wait.
-    pub fn parts(&self) -> [u64; 4] {
+    pub fn to_array(&self) -> [u64; 4] {
         [self.read_ns, self.compute_ns, self.merge_ns, self.wait_ns]
     }
 
@@ -168,16 +168,20 @@ pub struct LogRow {
 }
 
 /// Fetches a snapshot of the cluster, with the log of the `selected` job or else of the first job.
-pub async fn take(client: &mut Client, address: &str, selected: Option<&str>) -> Result<Snapshot, tonic::Status> {
+pub async fn fetch_snapshot(
+    client: &mut JobClient,
+    address: &str,
+    selected: Option<&str>,
+) -> Result<ClusterSnapshot, tonic::Status> {
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
-    let listed = client.list_jobs(v1::ListJobsRequest { limit: JOBS, ..Default::default() }).await?.into_inner();
+    let listed = client.list_jobs(v1::ListJobsRequest { limit: MAX_JOBS, ..Default::default() }).await?.into_inner();
     let jobs = job_rows(listed.jobs);
     let wanted = selected.filter(|id| jobs.iter().any(|job| job.job == *id)).or(jobs.first().map(|job| job.job.as_str()));
     let log = match wanted {
-        Some(job) => lines(client, job).await?,
+        Some(job) => fetch_log_tail(client, job).await?,
         None => Vec::new(),
     };
-    Ok(Snapshot {
+    Ok(ClusterSnapshot {
         address: address.to_owned(),
         version: cluster.version,
         term: cluster.term,
@@ -192,8 +196,8 @@ pub async fn take(client: &mut Client, address: &str, selected: Option<&str>) ->
     })
 }
 
-async fn lines(client: &mut Client, job: &str) -> Result<Vec<LogRow>, tonic::Status> {
-    let request = v1::GetJobLogRequest { job: job.to_owned(), follow: false, tail: LINES, trace: false };
+async fn fetch_log_tail(client: &mut JobClient, job: &str) -> Result<Vec<LogRow>, tonic::Status> {
+    let request = v1::GetJobLogRequest { job: job.to_owned(), follow: false, tail: LOG_TAIL_LINES, trace: false };
     let mut stream = client.get_job_log(request).await?.into_inner();
     let mut rows = Vec::new();
     while let Some(response) = stream.message().await? {
@@ -214,7 +218,7 @@ fn job_rows(jobs: Vec<v1::JobSummary>) -> Vec<JobRow> {
     let mut jobs: Vec<JobRow> = jobs.into_iter().map(job_row).collect();
     jobs.sort_by_key(|job| rank(&job.state));
     let open = jobs.iter().filter(|job| rank(&job.state) < 2).count();
-    jobs.truncate(open + ENDED);
+    jobs.truncate(open + MAX_FINISHED_JOBS);
     jobs
 }
 
@@ -251,7 +255,7 @@ fn worker_row(worker: v1::WorkerSummary) -> WorkerRow {
         query_tasks: worker.query_tasks,
         trouble: worker.trouble,
         rows_per_second: worker.rows_per_second,
-        spent: Shares {
+        spent: ActivityTimes {
             read_ns: worker.read_ns,
             compute_ns: worker.compute_ns,
             merge_ns: worker.merge_ns,

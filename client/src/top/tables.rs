@@ -4,32 +4,33 @@ use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 use sheaf_proto::v1;
 
-use super::screen::Screen;
-use super::snapshot::{JobRow, LogRow, Shares, WorkerRow};
+use super::screen::ScreenState;
+use super::snapshot::{ActivityTimes, JobRow, LogRow, WorkerRow};
 use crate::render::queries::stage_cells;
-use crate::render::{Look, format, plot};
+use crate::render::{OutputStyle, format, plot};
 
 /// The legend of the workers' activity bars.
 pub const LEGEND: &str = "▒ read  █ compute  ▓ merge  ░ wait";
 
 /// The symbol and color of each activity, in the order of [`ActivityTimes::to_array`].
-const PARTS: [(&str, Color); 4] = [("▒", Color::Yellow), ("█", Color::Green), ("▓", Color::Cyan), ("░", Color::DarkGray)];
+const ACTIVITY_STYLES: [(&str, Color); 4] =
+    [("▒", Color::Yellow), ("█", Color::Green), ("▓", Color::Cyan), ("░", Color::DarkGray)];
 
 /// The layout of a table column.
-struct Column {
+struct ColumnLayout {
     heading: &'static str,
     /// The width in characters. A column of width 0 takes the remaining space.
     width: usize,
-    right: bool,
+    right_aligned: bool,
     /// The column is hidden in tables that are narrower than this.
-    from: usize,
+    min_table_width: usize,
 }
 
-const fn column(heading: &'static str, width: usize, right: bool, from: usize) -> Column {
-    Column { heading, width, right, from }
+const fn column(heading: &'static str, width: usize, right: bool, from: usize) -> ColumnLayout {
+    ColumnLayout { heading, width, right_aligned: right, min_table_width: from }
 }
 
-const JOBS: [Column; 10] = [
+const JOB_COLUMNS: [ColumnLayout; 10] = [
     column("job", 10, false, 100),
     column("name", 14, false, 0),
     column("phase", 12, false, 0),
@@ -43,9 +44,9 @@ const JOBS: [Column; 10] = [
 ];
 
 /// The index of the first progress column in the jobs table.
-const DONE: usize = 3;
+const PROGRESS_COLUMN: usize = 3;
 
-const WORKERS: [Column; 9] = [
+const WORKER_COLUMNS: [ColumnLayout; 9] = [
     column("worker", 6, true, 0),
     column("name", 12, false, 76),
     column("state", 9, false, 0),
@@ -58,7 +59,7 @@ const WORKERS: [Column; 9] = [
 ];
 
 /// The columns of the stages table, in the order of [`stage_cells`].
-const STAGES: [Column; 7] = [
+const STAGE_COLUMNS: [ColumnLayout; 7] = [
     column("stage", 5, true, 0),
     column("state", 7, false, 100),
     column("tasks", 7, true, 0),
@@ -69,15 +70,16 @@ const STAGES: [Column; 7] = [
 ];
 
 /// Returns the index, actual width and layout of each column that is visible in a table of the given width.
-fn columns(all: &[Column], width: usize) -> Vec<(usize, usize, &Column)> {
-    let shown: Vec<(usize, &Column)> = all.iter().enumerate().filter(|(_, column)| column.from <= width).collect();
+fn visible_columns(all: &[ColumnLayout], width: usize) -> Vec<(usize, usize, &ColumnLayout)> {
+    let shown: Vec<(usize, &ColumnLayout)> =
+        all.iter().enumerate().filter(|(_, column)| column.min_table_width <= width).collect();
     let fixed: usize = shown.iter().map(|(_, column)| column.width).sum::<usize>() + shown.len().saturating_sub(1);
     let rest = width.saturating_sub(fixed);
     shown.into_iter().map(|(at, column)| (at, if column.width == 0 { rest } else { column.width }, column)).collect()
 }
 
 /// Truncates or pads `text` to exactly `width` characters.
-pub fn fit(text: &str, width: usize, right: bool) -> String {
+pub fn pad_or_truncate(text: &str, width: usize, right: bool) -> String {
     let length = text.chars().count();
     if length > width {
         let mut cut: String = text.chars().take(width.saturating_sub(1)).collect();
@@ -88,7 +90,7 @@ pub fn fit(text: &str, width: usize, right: bool) -> String {
 }
 
 /// Formats a number compactly: `999`, `12.3k`, `4.8M`, `1.2G`.
-pub fn short(n: f64) -> String {
+pub fn compact_number(n: f64) -> String {
     match n {
         n if !n.is_finite() || n < 0.0 => "-".to_owned(),
         n if n < 999.5 => format!("{n:.0}"),
@@ -99,7 +101,7 @@ pub fn short(n: f64) -> String {
 }
 
 /// Formats a size compactly: `999`, `600M`, `2.0G`.
-pub fn short_bytes(n: u64) -> String {
+pub fn compact_bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["", "K", "M", "G", "T", "P"];
     let (mut value, mut unit) = (n as f64, 0);
     while value >= 999.5 && unit + 1 < UNITS.len() {
@@ -111,60 +113,62 @@ pub fn short_bytes(n: u64) -> String {
 
 /// Returns the header of the jobs table.
 pub fn job_heading(width: usize) -> String {
-    heading(&JOBS, width)
+    heading(&JOB_COLUMNS, width)
 }
 
 /// Returns the header of the workers table.
 pub fn worker_heading(width: usize) -> String {
-    heading(&WORKERS, width)
+    heading(&WORKER_COLUMNS, width)
 }
 
 /// Returns the header of the stages table.
 pub fn stage_heading(width: usize) -> String {
-    heading(&STAGES, width)
+    heading(&STAGE_COLUMNS, width)
 }
 
 /// Formats a row of the stages table.
 pub fn stage_line(stage: &v1::QueryStage, width: usize) -> String {
-    let cells = stage_cells(stage, |rows| short(rows as f64));
-    let cell = |(at, width, column): (usize, usize, &Column)| match cells[at].chars().count().saturating_sub(width) {
+    let cells = stage_cells(stage, |rows| compact_number(rows as f64));
+    let cell = |(at, width, column): (usize, usize, &ColumnLayout)| match cells[at].chars().count().saturating_sub(width) {
         // Truncate the list of operators at its start, because joins and aggregations come last.
         over @ 1.. if column.width == 0 => format!("…{}", cells[at].chars().skip(over + 1).collect::<String>()),
-        _ => fit(&cells[at], width, column.right),
+        _ => pad_or_truncate(&cells[at], width, column.right_aligned),
     };
-    columns(&STAGES, width).into_iter().map(cell).collect::<Vec<_>>().join(" ")
+    visible_columns(&STAGE_COLUMNS, width).into_iter().map(cell).collect::<Vec<_>>().join(" ")
 }
 
-fn heading(all: &[Column], width: usize) -> String {
-    let cells: Vec<String> =
-        columns(all, width).iter().map(|(_, width, column)| fit(column.heading, *width, column.right)).collect();
+fn heading(all: &[ColumnLayout], width: usize) -> String {
+    let cells: Vec<String> = visible_columns(all, width)
+        .iter()
+        .map(|(_, width, column)| pad_or_truncate(column.heading, *width, column.right_aligned))
+        .collect();
     cells.join(" ")
 }
 
 /// Formats a row of the jobs table.
-pub fn job_line(job: &JobRow, screen: &Screen, width: usize) -> Line<'static> {
+pub fn job_line(job: &JobRow, screen: &ScreenState, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
-    let (mut left, speaks) = (width, job.state != "running" && !job.note.is_empty());
-    for (at, width, column) in columns(&JOBS, width) {
-        if at == DONE && speaks {
+    let (mut remaining, show_note) = (width, job.state != "running" && !job.note.is_empty());
+    for (at, width, column) in visible_columns(&JOB_COLUMNS, width) {
+        if at == PROGRESS_COLUMN && show_note {
             // A job that is not running has no progress, so its wait reason or error fills the rest of the row.
-            spans.push(Span::raw(fit(&job.note, left, false)));
+            spans.push(Span::raw(pad_or_truncate(&job.note, remaining, false)));
             return Line::from(spans).style(Style::new().fg(job_color(job)));
         }
-        left = left.saturating_sub(width + 1);
+        remaining = remaining.saturating_sub(width + 1);
         let text = match at {
             0 => job.job.clone(),
             1 => job.name.clone(),
             2 => if job.state == "running" && !job.phase.is_empty() { &job.phase } else { &job.state }.clone(),
-            3 => done(job, width),
-            4 => rate(job.rows_per_second),
+            3 => progress_bar(job, width),
+            4 => format_rate(job.rows_per_second),
             5 => job.step.map_or_else(String::new, |step| step.to_string()),
             6 => job.loss.map_or_else(String::new, format::number),
             7 => job.namespace.clone(),
             8 => job.priority.to_string(),
-            _ => note(job, screen, width),
+            _ => note_or_loss_curve(job, screen, width),
         };
-        spans.push(Span::raw(fit(&text, width, column.right)));
+        spans.push(Span::raw(pad_or_truncate(&text, width, column.right_aligned)));
         spans.push(Span::raw(" "));
     }
     spans.pop();
@@ -182,51 +186,51 @@ fn job_color(job: &JobRow) -> Color {
 }
 
 /// Returns the progress bar of the current step.
-fn done(job: &JobRow, width: usize) -> String {
+fn progress_bar(job: &JobRow, width: usize) -> String {
     match job.total {
         0 => String::new(),
-        total => plot::bar(job.done.min(total) as f64 / total as f64, width, &Look::terminal(80)),
+        total => plot::bar(job.done.min(total) as f64 / total as f64, width, &OutputStyle::terminal(80)),
     }
 }
 
-fn rate(rows_per_second: f64) -> String {
-    if rows_per_second > 0.0 { short(rows_per_second) } else { String::new() }
+fn format_rate(rows_per_second: f64) -> String {
+    if rows_per_second > 0.0 { compact_number(rows_per_second) } else { String::new() }
 }
 
 /// Returns the job's wait reason or error, or else a sparkline of its loss.
-fn note(job: &JobRow, screen: &Screen, width: usize) -> String {
+fn note_or_loss_curve(job: &JobRow, screen: &ScreenState, width: usize) -> String {
     match job.note.is_empty() {
-        true => plot::curve(&screen.history.losses(&job.job), width, &Look::terminal(80)),
+        true => plot::sparkline(&screen.history.losses(&job.job), width, &OutputStyle::terminal(80)),
         false => job.note.clone(),
     }
 }
 
 /// Formats a row of the workers table.
-pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'static> {
+pub fn worker_line(worker: &WorkerRow, screen: &ScreenState, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
-    let columns = columns(&WORKERS, width);
+    let columns = visible_columns(&WORKER_COLUMNS, width);
     for (at, width, column) in columns {
         let text = match at {
             0 => worker.worker.to_string(),
             1 => worker.name.clone(),
-            2 => state(worker).to_owned(),
+            2 => display_state(worker).to_owned(),
             3 => (worker.owed_shards + u64::from(worker.query_tasks)).to_string(),
             4 => worker.threads.to_string(),
-            5 => short_bytes(worker.cache_bytes),
-            6 => short_bytes(worker.spilled_bytes),
-            7 => rate(worker.rows_per_second),
+            5 => compact_bytes(worker.cache_bytes),
+            6 => compact_bytes(worker.spilled_bytes),
+            7 => format_rate(worker.rows_per_second),
             _ => {
-                spans.extend(shares(&screen.history.recent(worker.worker), width));
+                spans.extend(activity_bar(&screen.history.recent_times(worker.worker), width));
                 continue;
             }
         };
-        spans.push(Span::raw(fit(&text, width, column.right)));
+        spans.push(Span::raw(pad_or_truncate(&text, width, column.right_aligned)));
         spans.push(Span::raw(" "));
     }
     Line::from(spans)
 }
 
-fn state(worker: &WorkerRow) -> &str {
+fn display_state(worker: &WorkerRow) -> &str {
     match worker.state.as_str() {
         "ready" if worker.owed_shards > 0 || worker.query_tasks > 0 => "busy",
         "ready" if !worker.trouble.is_empty() => "excluded",
@@ -236,11 +240,11 @@ fn state(worker: &WorkerRow) -> &str {
 }
 
 /// Returns a stacked bar of a worker's activities, which is empty if no time was recorded.
-pub fn shares(shares: &Shares, width: usize) -> Vec<Span<'static>> {
-    let parts = shares.parts();
+pub fn activity_bar(shares: &ActivityTimes, width: usize) -> Vec<Span<'static>> {
+    let parts = shares.to_array();
     let (all, mut sum, mut drawn) = (parts.iter().sum::<u64>(), 0, 0);
     let mut spans = Vec::new();
-    for (part, (sign, color)) in parts.into_iter().zip(PARTS).filter(|_| all > 0) {
+    for (part, (sign, color)) in parts.into_iter().zip(ACTIVITY_STYLES).filter(|_| all > 0) {
         sum += part;
         let end = ((sum as f64 / all as f64) * width as f64).round() as usize;
         spans.push(Span::styled(sign.repeat(end.saturating_sub(drawn)), Style::new().fg(color)));
@@ -265,5 +269,5 @@ pub fn log_line(line: &LogRow, width: usize) -> Line<'static> {
         "debug" => Color::DarkGray,
         _ => Color::Reset,
     };
-    Line::styled(fit(&text, width, false), Style::new().fg(color))
+    Line::styled(pad_or_truncate(&text, width, false), Style::new().fg(color))
 }

@@ -6,10 +6,10 @@ use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use sheaf_proto::v1;
 
-use super::screen::Dialog;
+use super::screen::ModalDialog;
 use super::*;
 
-fn snapshot() -> Snapshot {
+fn snapshot() -> ClusterSnapshot {
     let job = |id: &str, name: &str, state: &str| JobRow {
         job: id.into(),
         name: name.into(),
@@ -28,10 +28,10 @@ fn snapshot() -> Snapshot {
         owed_shards: number - 1,
         query_tasks: 0,
         rows_per_second: 1_234_567.0,
-        spent: Shares { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
+        spent: ActivityTimes { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
         trouble: String::new(),
     };
-    Snapshot {
+    ClusterSnapshot {
         address: "127.0.0.1:7433".into(),
         version: "0.1.0".into(),
         term: 3,
@@ -56,24 +56,24 @@ fn snapshot() -> Snapshot {
             LogRow { time_ms: 1_000, level: "info".into(), phase: "train".into(), text: "phase started".into() },
             LogRow { time_ms: 61_000, level: "warn".into(), phase: "train".into(), text: "worker 3\nlost".into() },
         ],
-        ..Snapshot::default()
+        ..ClusterSnapshot::default()
     }
 }
 
-fn screen(snapshot: &Snapshot) -> Screen {
-    let mut screen = Screen::default();
+fn screen(snapshot: &ClusterSnapshot) -> ScreenState {
+    let mut screen = ScreenState::default();
     let mut then = snapshot.clone();
     for step in 1..=8 {
         then.jobs[0].step = Some(step);
         then.jobs[0].loss = Some(1.0 / step as f64);
-        then.workers.iter_mut().for_each(|worker| worker.spent = Shares::default());
+        then.workers.iter_mut().for_each(|worker| worker.spent = ActivityTimes::default());
         screen.history.add(&then);
     }
     screen.history.add(snapshot);
     screen
 }
 
-fn drawn(width: u16, height: u16, snapshot: &Snapshot, screen: &Screen) -> String {
+fn render_to_string(width: u16, height: u16, snapshot: &ClusterSnapshot, screen: &ScreenState) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
     terminal.draw(|frame| draw(frame, snapshot, screen)).unwrap();
     let buffer = terminal.backend().buffer();
@@ -81,72 +81,74 @@ fn drawn(width: u16, height: u16, snapshot: &Snapshot, screen: &Screen) -> Strin
     (0..height).map(line).collect()
 }
 
-fn press(screen: &mut Screen, snapshot: &Snapshot, code: KeyCode) -> Option<Order> {
-    screen.key(KeyEvent::new(code, KeyModifiers::NONE), snapshot)
+fn press(screen: &mut ScreenState, snapshot: &ClusterSnapshot, code: KeyCode) -> Option<UserCommand> {
+    screen.handle_key(KeyEvent::new(code, KeyModifiers::NONE), snapshot)
 }
 
 #[test]
-fn a_usual_and_a_narrow_terminal() {
-    let (snapshot, mut screen) = (snapshot(), Screen::default());
+fn renders_standard_and_narrow_terminals() {
+    let (snapshot, mut screen) = (snapshot(), ScreenState::default());
     screen.history = self::screen(&snapshot).history;
-    let usual = drawn(80, 24, &snapshot, &screen);
+    let usual = render_to_string(80, 24, &snapshot, &screen);
     assert_eq!(usual, include_str!("texts/80x24.txt"), "\n{usual}");
-    let narrow = drawn(40, 12, &snapshot, &screen);
+    let narrow = render_to_string(40, 12, &snapshot, &screen);
     assert_eq!(narrow, include_str!("texts/40x12.txt"), "\n{narrow}");
 }
 
 #[test]
-fn no_size_and_no_cluster_is_too_small() {
-    let (full, empty) = (snapshot(), Snapshot::default());
+fn renders_tiny_terminals_and_empty_clusters() {
+    let (full, empty) = (snapshot(), ClusterSnapshot::default());
     for (width, height) in [(1, 1), (3, 2), (10, 5), (20, 8), (200, 60)] {
         for snapshot in [&full, &empty] {
-            for dialog in [Dialog::None, Dialog::Help, Dialog::Confirm(Order::Quit, "a question ".repeat(20))] {
-                drawn(width, height, snapshot, &Screen { dialog, away: true, ..Screen::default() });
+            for dialog in
+                [ModalDialog::None, ModalDialog::Help, ModalDialog::Confirm(UserCommand::Quit, "a question ".repeat(20))]
+            {
+                render_to_string(width, height, snapshot, &ScreenState { dialog, disconnected: true, ..ScreenState::default() });
             }
         }
     }
-    let text = drawn(80, 24, &empty, &Screen { away: true, ..Screen::default() });
+    let text = render_to_string(80, 24, &empty, &ScreenState { disconnected: true, ..ScreenState::default() });
     assert!(text.contains("reconnecting") && text.contains("no jobs") && text.contains("no workers"), "{text}");
 }
 
 #[test]
-fn that_the_coordinator_is_away_is_said_at_every_width() {
-    let away = Screen { away: true, message: "connection refused".into(), ..Screen::default() };
+fn disconnection_is_shown_at_every_width() {
+    let away = ScreenState { disconnected: true, message: "connection refused".into(), ..ScreenState::default() };
     for width in [30, 40, 80] {
-        let text = drawn(width, 12, &snapshot(), &away);
+        let text = render_to_string(width, 12, &snapshot(), &away);
         assert!(text.lines().next().unwrap().ends_with("reconnecting"), "{text}");
         assert!(text.lines().last().unwrap().starts_with("connection refused"), "{text}");
     }
 }
 
 #[test]
-fn orders_are_given_after_a_yes_only() {
-    let (snapshot, mut screen) = (snapshot(), Screen::default());
+fn commands_require_confirmation() {
+    let (snapshot, mut screen) = (snapshot(), ScreenState::default());
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('c')), None);
-    assert!(drawn(80, 24, &snapshot, &screen).contains("Cancel job card-fraud (01KM3F0000A)?"));
+    assert!(render_to_string(80, 24, &snapshot, &screen).contains("Cancel job card-fraud (01KM3F0000A)?"));
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('n')), None);
-    assert_eq!(screen.dialog, Dialog::None);
+    assert_eq!(screen.dialog, ModalDialog::None);
     press(&mut screen, &snapshot, KeyCode::Char('c'));
-    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Cancel("01KM3F0000A".into())));
+    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(UserCommand::Cancel("01KM3F0000A".into())));
     // A finished job cannot be cancelled, so no dialog opens.
     press(&mut screen, &snapshot, KeyCode::End);
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('c')), None);
-    assert!(screen.dialog == Dialog::None && screen.message.contains("already finished (failed)"), "{}", screen.message);
+    assert!(screen.dialog == ModalDialog::None && screen.message.contains("already finished (failed)"), "{}", screen.message);
     press(&mut screen, &snapshot, KeyCode::Tab);
     press(&mut screen, &snapshot, KeyCode::Down);
     press(&mut screen, &snapshot, KeyCode::Char('d'));
-    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Drain(2)));
+    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(UserCommand::Drain(2)));
     press(&mut screen, &snapshot, KeyCode::Char('?'));
-    assert!(drawn(80, 24, &snapshot, &screen).contains("drain the worker"));
+    assert!(render_to_string(80, 24, &snapshot, &screen).contains("drain the worker"));
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('q')), None, "a key closes the help first");
-    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('q')), Some(Order::Quit));
+    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('q')), Some(UserCommand::Quit));
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-    assert_eq!(screen.key(interrupt, &snapshot), Some(Order::Quit));
+    assert_eq!(screen.handle_key(interrupt, &snapshot), Some(UserCommand::Quit));
 }
 
 #[test]
-fn a_selection_stays_with_its_job() {
-    let (mut snapshot, mut screen) = (snapshot(), Screen::default());
+fn selection_follows_the_job_when_rows_move() {
+    let (mut snapshot, mut screen) = (snapshot(), ScreenState::default());
     press(&mut screen, &snapshot, KeyCode::Down);
     assert_eq!(screen.selected(&snapshot).unwrap().name, "churn");
     snapshot.jobs.swap(0, 1);
@@ -156,12 +158,12 @@ fn a_selection_stays_with_its_job() {
     for _ in 0..9 {
         press(&mut screen, &snapshot, KeyCode::Down);
     }
-    assert_eq!(screen.job_at(&snapshot), snapshot.jobs.len() - 1);
+    assert_eq!(screen.selected_job_index(&snapshot), snapshot.jobs.len() - 1);
 }
 
 #[test]
 fn history_is_bounded() {
-    let (mut snapshot, mut history) = (snapshot(), History::default());
+    let (mut snapshot, mut history) = (snapshot(), SnapshotHistory::default());
     for step in 0..5_000 {
         snapshot.jobs[0].step = Some(step);
         snapshot.jobs[0].loss = Some(f64::from(5_000 - step as u32));
@@ -169,13 +171,13 @@ fn history_is_bounded() {
     }
     let losses = history.losses("01KM3F0000A");
     assert!(losses.len() <= 240 && losses.windows(2).all(|pair| pair[0] > pair[1]), "{}", losses.len());
-    history.add(&Snapshot::default());
+    history.add(&ClusterSnapshot::default());
     assert!(history.losses("01KM3F0000A").is_empty());
 }
 
 #[test]
-fn a_question_shows_what_runs_of_it_and_can_be_cancelled() {
-    let (mut snapshot, mut screen) = (snapshot(), Screen::default());
+fn query_shows_running_stages_and_can_be_cancelled() {
+    let (mut snapshot, mut screen) = (snapshot(), ScreenState::default());
     let stage = |state: &str, does: &str| v1::QueryStage { state: state.into(), does: does.into(), ..Default::default() };
     snapshot.questions.push(v1::QuestionSummary {
         question: "Q1".into(),
@@ -186,19 +188,19 @@ fn a_question_shows_what_runs_of_it_and_can_be_cancelled() {
         ..Default::default()
     });
     snapshot.workers[0].query_tasks = 1;
-    let text = drawn(80, 24, &snapshot, &screen);
+    let text = render_to_string(80, 24, &snapshot, &screen);
     assert!(text.contains("Q1 by ada, 0 s: SELECT 1") && text.contains("join on id") && !text.contains("idle"), "{text}");
-    assert!(!text.contains("read id") && drawn(80, 60, &snapshot, &screen).contains("read id"), "{text}");
-    (1..20).for_each(|size| drop(drawn(size, size, &snapshot, &screen)));
+    assert!(!text.contains("read id") && render_to_string(80, 60, &snapshot, &screen).contains("read id"), "{text}");
+    (1..20).for_each(|size| drop(render_to_string(size, size, &snapshot, &screen)));
     press(&mut screen, &snapshot, KeyCode::Down);
     press(&mut screen, &snapshot, KeyCode::Char('c'));
-    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Cancel("Q1".into())));
+    assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(UserCommand::Cancel("Q1".into())));
 }
 
 #[test]
-fn a_worker_that_was_set_aside_is_not_called_idle() {
+fn excluded_worker_is_not_shown_as_idle() {
     let mut snapshot = snapshot();
     snapshot.workers[0].trouble = "worker 1 is excluded: no space left on device".into();
-    let text = drawn(80, 24, &snapshot, &Screen::default());
+    let text = render_to_string(80, 24, &snapshot, &ScreenState::default());
     assert!(text.contains("node-1       excluded") && !text.contains("idle"), "{text}");
 }

@@ -11,7 +11,7 @@ use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote};
 
 use crate::consensus::state_machine::{StoredSnapshot, Types};
-use crate::consensus::store::{COMMITTED, PURGED, SNAPSHOT, Store, StoreError, VOTE};
+use crate::consensus::store::{COMMITTED, PURGED, RaftDatabase, SNAPSHOT, StoreError, VOTE};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
@@ -19,14 +19,14 @@ type Result<T> = std::result::Result<T, StorageError<u64>>;
 /// The log of one member. Clones share the same log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
-    store: Arc<Store>,
+    store: Arc<RaftDatabase>,
     committed: Arc<Mutex<Option<LogId<u64>>>>,
 }
 
 impl LogStore {
     /// Opens the log and verifies all of it, so that corrupt or missing records are detected at startup rather than
     /// during a job.
-    pub(crate) fn open(store: Arc<Store>) -> std::result::Result<Self, StoreError> {
+    pub(crate) fn open(store: Arc<RaftDatabase>) -> std::result::Result<Self, StoreError> {
         let purged: Option<LogId<u64>> = store.get(PURGED)?;
         let snapshot = store.get::<StoredSnapshot>(SNAPSHOT)?.and_then(|snapshot| snapshot.meta.last_log_id);
         store.get::<Vote<u64>>(VOTE)?;
@@ -70,7 +70,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>> {
-        Ok(self.store.entries(range).map_err(reading_logs)?)
+        Ok(self.store.entries(range).map_err(read_logs_error)?)
     }
 }
 
@@ -78,8 +78,8 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>> {
-        let last_purged_log_id = self.store.get(PURGED).map_err(reading_logs)?;
-        let last = self.store.last_entry().map_err(reading_logs)?;
+        let last_purged_log_id = self.store.get(PURGED).map_err(read_logs_error)?;
+        let last = self.store.last_entry().map_err(read_logs_error)?;
         Ok(LogState { last_purged_log_id, last_log_id: last.map(|entry| entry.log_id).or(last_purged_log_id) })
     }
 
@@ -117,14 +117,14 @@ impl RaftLogStorage<Types> for LogStore {
             entries.iter().try_for_each(|entry| changes.insert(entry))?;
             committed.map_or(Ok(()), |id| changes.put(COMMITTED, &id))
         });
-        written.await.map_err(writing_logs)?;
+        written.await.map_err(write_logs_error)?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, log_id: LogId<u64>) -> Result<()> {
         let removed = self.store.write(move |changes| changes.remove(log_id.index..)).await;
-        Ok(removed.map_err(writing_logs)?)
+        Ok(removed.map_err(write_logs_error)?)
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
@@ -132,14 +132,14 @@ impl RaftLogStorage<Types> for LogStore {
             changes.put(PURGED, &log_id)?;
             changes.remove(..=log_id.index)
         });
-        Ok(removed.await.map_err(writing_logs)?)
+        Ok(removed.await.map_err(write_logs_error)?)
     }
 }
 
-fn reading_logs(error: StoreError) -> StorageIOError<u64> {
+fn read_logs_error(error: StoreError) -> StorageIOError<u64> {
     StorageIOError::read_logs(AnyError::error(error))
 }
 
-fn writing_logs(error: StoreError) -> StorageIOError<u64> {
+fn write_logs_error(error: StoreError) -> StorageIOError<u64> {
     StorageIOError::write_logs(AnyError::error(error))
 }

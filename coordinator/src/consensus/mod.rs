@@ -31,7 +31,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use node::Consensus;
+pub use node::ConsensusLog;
 
 /// The maximum encoded size of an entry passed to [`ConsensusLog::propose`], in bytes.
 ///
@@ -42,7 +42,7 @@ pub const MAX_ENTRY_BYTES: usize = 256 * 1024;
 pub const MAX_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
 /// A deterministic state machine that is replicated through the log.
-pub trait Machine: Send + Sync + 'static + Default {
+pub trait ReplicatedMachine: Send + Sync + 'static + Default {
     /// The type of log entries. It is encoded with postcard, so fields and variants may only be appended.
     type Entry: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
     /// The result of applying an entry, which is returned to the proposer.
@@ -76,7 +76,7 @@ pub struct ConsensusOptions {
 
 /// A member of the Raft group, according to the latest known membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct RaftMember {
     /// The node id.
     pub id: u64,
     /// The address at which peers reach it. Empty in a one-member group.

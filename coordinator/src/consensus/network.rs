@@ -14,15 +14,15 @@ use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory};
 
 use crate::consensus::state_machine::Types;
 
-type Failure<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+type RpcFailure<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 /// Creates a [`RaftPeer`] for each other member.
 #[derive(Debug, Default)]
-pub(crate) struct Peers;
+pub(crate) struct RaftPeerFactory;
 
 /// The client for one other member.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct RaftPeer {
     id: u64,
     address: String,
 }
@@ -35,26 +35,26 @@ struct NoTransport {
     address: String,
 }
 
-impl Peer {
+impl RaftPeer {
     fn unreachable(&self) -> Unreachable {
         Unreachable::new(&NoTransport { id: self.id, address: self.address.clone() })
     }
 }
 
-impl RaftNetworkFactory<Types> for Peers {
-    type Network = Peer;
+impl RaftNetworkFactory<Types> for RaftPeerFactory {
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        Peer { id: target, address: node.addr.clone() }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeer {
+        RaftPeer { id: target, address: node.addr.clone() }
     }
 }
 
-impl RaftNetwork<Types> for Peer {
+impl RaftNetwork<Types> for RaftPeer {
     async fn append_entries(
         &mut self,
         _: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failure> {
+    ) -> Result<AppendEntriesResponse<u64>, RpcFailure> {
         Err(self.unreachable().into())
     }
 
@@ -62,11 +62,11 @@ impl RaftNetwork<Types> for Peer {
         &mut self,
         _: InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RpcFailure<InstallSnapshotError>> {
         Err(self.unreachable().into())
     }
 
-    async fn vote(&mut self, _: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, Failure> {
+    async fn vote(&mut self, _: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcFailure> {
         Err(self.unreachable().into())
     }
 }

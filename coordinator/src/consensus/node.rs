@@ -14,10 +14,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::consensus::log::LogStore;
-use crate::consensus::network::Peers;
-use crate::consensus::state_machine::{Batch, StateMachine, Types};
-use crate::consensus::store::{Store, StoreError};
-use crate::consensus::{ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, Machine, Member};
+use crate::consensus::network::RaftPeerFactory;
+use crate::consensus::state_machine::{EntryBatch, StateMachine, Types};
+use crate::consensus::store::{RaftDatabase, StoreError};
+use crate::consensus::{ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, RaftMember, ReplicatedMachine};
 
 type Result<T> = std::result::Result<T, ConsensusError>;
 type Metrics = RaftMetrics<u64, BasicNode>;
@@ -30,7 +30,7 @@ const ELECTION_SPREAD_MS: u64 = 100;
 const HEARTBEAT_MS: u64 = 100;
 /// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
 /// without a snapshot transfer.
-const KEEP_BEHIND_SNAPSHOT: u64 = 1000;
+const RETAINED_SNAPSHOT_ENTRIES: u64 = 1000;
 const READY_SECONDS: u64 = 10;
 const SNAPSHOT_SECONDS: u64 = 60;
 
@@ -39,17 +39,17 @@ const SNAPSHOT_SECONDS: u64 = 60;
 /// It runs on the Tokio runtime that called [`Self::open`], so heavy work on that runtime delays heartbeats. Stop it
 /// with [`Self::shutdown`]. If the handles are only dropped, it keeps running, and its directory stays locked, until
 /// the runtime ends.
-pub struct Consensus<M: Machine> {
+pub struct ConsensusLog<M: ReplicatedMachine> {
     node_id: u64,
     raft: Raft<Types>,
     state: StateMachine<M>,
-    store: Arc<Store>,
+    store: Arc<RaftDatabase>,
     options: Arc<ConsensusOptions>,
     closing: Arc<AtomicBool>,
     fatal: watch::Receiver<Option<String>>,
 }
 
-impl<M: Machine> Clone for Consensus<M> {
+impl<M: ReplicatedMachine> Clone for ConsensusLog<M> {
     fn clone(&self) -> Self {
         Self {
             node_id: self.node_id,
@@ -63,25 +63,27 @@ impl<M: Machine> Clone for Consensus<M> {
     }
 }
 
-impl<M: Machine> std::fmt::Debug for Consensus<M> {
+impl<M: ReplicatedMachine> std::fmt::Debug for ConsensusLog<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Consensus").field("node_id", &self.node_id).field("term", &self.term()).finish_non_exhaustive()
     }
 }
 
-impl<M: Machine> Consensus<M> {
+impl<M: ReplicatedMachine> ConsensusLog<M> {
     /// Creates or recovers the member in `options.dir`. The first start forms a one-member group.
     ///
     /// A sole member returns once it is the leader in a new term and has applied the entire log. A member of a larger
     /// group returns once a leader is known. The election times out after 10 s.
     pub async fn open(options: ConsensusOptions) -> Result<Self> {
-        let config = Arc::new(config(&options)?);
+        let config = Arc::new(build_raft_config(&options)?);
         let (store, mut log, state) = recover::<M>(&options).await?;
-        log.step_down().await.map_err(|error| stopped(&error))?;
-        let raft = Raft::new(options.node_id, config, Peers, log, state.clone()).await.map_err(|error| stopped(&error))?;
+        log.step_down().await.map_err(|error| stopped_error(&error))?;
+        let raft = Raft::new(options.node_id, config, RaftPeerFactory, log, state.clone())
+            .await
+            .map_err(|error| stopped_error(&error))?;
         let closing = Arc::new(AtomicBool::new(false));
-        let (fire, fatal) = watch::channel(None);
-        tokio::spawn(watch_core(raft.metrics(), Arc::clone(&closing), fire));
+        let (fatal_sender, fatal) = watch::channel(None);
+        tokio::spawn(watch_core(raft.metrics(), Arc::clone(&closing), fatal_sender));
         let node = Self { node_id: options.node_id, raft, state, store, options: Arc::new(options), closing, fatal };
         if let Err(error) = node.become_ready().await {
             // Release the directory before returning the error. A second failure is only logged, so that it does not
@@ -110,11 +112,11 @@ impl<M: Machine> Consensus<M> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
-        let batch = encode::<M>(&entries)?;
+        let batch = encode_batch::<M>(&entries)?;
         let written = self.raft.client_write(batch).await.map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => ConsensusError::NotLeader { leader: to.leader_id },
-            RaftError::APIError(error @ ClientWriteError::ChangeMembershipError(_)) => stopped(&error),
-            RaftError::Fatal(fatal) => stopped(&fatal),
+            RaftError::APIError(error @ ClientWriteError::ChangeMembershipError(_)) => stopped_error(&error),
+            RaftError::Fatal(fatal) => stopped_error(&fatal),
         })?;
         let replies = written.data.0.iter().map(|bytes| postcard::from_bytes(bytes));
         replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { what: "reply", source })
@@ -127,7 +129,7 @@ impl<M: Machine> Consensus<M> {
         self.raft.ensure_linearizable().await.map_err(|error| match error {
             RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)) => ConsensusError::NotLeader { leader: to.leader_id },
             RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => ConsensusError::NotLeader { leader: None },
-            RaftError::Fatal(fatal) => stopped(&fatal),
+            RaftError::Fatal(fatal) => stopped_error(&fatal),
         })?;
         Ok(f(&self.state.read()?.machine))
     }
@@ -165,8 +167,8 @@ impl<M: Machine> Consensus<M> {
     }
 
     /// Stops waiting for writes to reach the disk. Use this only for a log that will never be reopened.
-    pub fn make_scratch(&self) {
-        self.store.make_scratch();
+    pub fn disable_sync(&self) {
+        self.store.disable_sync();
     }
 
     /// Returns the leader as known to this member.
@@ -177,12 +179,13 @@ impl<M: Machine> Consensus<M> {
     }
 
     /// Returns the members of the latest membership in the log, sorted by id.
-    pub fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<RaftMember> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         let nodes: BTreeMap<_, _> = metrics.membership_config.nodes().collect();
-        let member = |(&&id, node): (&&u64, &&BasicNode)| Member { id, address: node.addr.clone(), voter: voters.contains(&id) };
+        let member =
+            |(&&id, node): (&&u64, &&BasicNode)| RaftMember { id, address: node.addr.clone(), voter: voters.contains(&id) };
         nodes.iter().map(member).collect()
     }
 
@@ -195,20 +198,20 @@ impl<M: Machine> Consensus<M> {
         let deadline = Instant::now() + Duration::from_secs(SNAPSHOT_SECONDS);
         while !done(&self.raft.metrics().borrow()) {
             // A snapshot in progress ignores the trigger and may be too old, so keep triggering.
-            self.raft.trigger().snapshot().await.map_err(|error| stopped(&error))?;
+            self.raft.trigger().snapshot().await.map_err(|error| stopped_error(&error))?;
             let waited = self.raft.wait(Some(Duration::from_millis(250))).metrics(done, "snapshot").await;
             if waited.is_err() && Instant::now() > deadline {
                 return Err(ConsensusError::Timeout { what: "a snapshot of the log", seconds: SNAPSHOT_SECONDS });
             }
         }
-        self.running()
+        self.check_running()
     }
 
     /// Returns a future that resolves with the reason if the log stops unexpectedly, for example on a full disk.
     ///
     /// It never resolves after [`Self::shutdown`]. When it resolves, the process should stop serving and exit with code
     /// 70 so that its supervisor restarts it.
-    pub fn fatal(&self) -> impl Future<Output = String> + Send + use<M> {
+    pub fn wait_for_failure(&self) -> impl Future<Output = String> + Send + use<M> {
         let mut fatal = self.fatal.clone();
         async move {
             match fatal.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) {
@@ -223,54 +226,57 @@ impl<M: Machine> Consensus<M> {
     /// Acknowledged entries are durable without this call, so killing the process is also safe.
     pub async fn shutdown(self) -> Result<()> {
         self.closing.store(true, Ordering::Release);
-        self.raft.shutdown().await.map_err(|error| stopped(&error))?;
+        self.raft.shutdown().await.map_err(|error| stopped_error(&error))?;
         let store = Arc::clone(&self.store);
         let closed = spawn_blocking(move || store.close()).await;
-        closed.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string()))).map_err(|error| error.at(&self.options.dir))
+        closed
+            .unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
+            .map_err(|error| error.into_consensus_error(&self.options.dir))
     }
 
     async fn become_ready(&self) -> Result<()> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect::<Vec<u64>>());
-        let voters = voters.await.map_err(|error| stopped(&error))?;
-        let alone = voters.is_empty() || voters == [self.node_id];
+        let voters = voters.await.map_err(|error| stopped_error(&error))?;
+        let is_sole_member = voters.is_empty() || voters == [self.node_id];
         // A sole member triggers one election below. Disable automatic elections, because on a slow disk a second
         // election would supersede the first.
-        self.raft.runtime_config().elect(!alone);
+        self.raft.runtime_config().elect(!is_sole_member);
         if voters.is_empty() {
             let group = BTreeMap::from([(self.node_id, BasicNode::default())]);
-            self.raft.initialize(group).await.map_err(|error| stopped(&error))?;
-        } else if alone {
-            self.raft.trigger().elect().await.map_err(|error| stopped(&error))?;
+            self.raft.initialize(group).await.map_err(|error| stopped_error(&error))?;
+        } else if is_sole_member {
+            self.raft.trigger().elect().await.map_err(|error| stopped_error(&error))?;
         }
-        let known = |m: &Metrics| m.running_state.is_err() || m.current_leader.is_some_and(|id| !alone || id == self.node_id);
-        match self.raft.wait(Some(Duration::from_secs(READY_SECONDS))).metrics(known, "leader").await {
-            Ok(_) | Err(WaitError::ShuttingDown) => self.running()?,
+        let has_leader =
+            |m: &Metrics| m.running_state.is_err() || m.current_leader.is_some_and(|id| !is_sole_member || id == self.node_id);
+        match self.raft.wait(Some(Duration::from_secs(READY_SECONDS))).metrics(has_leader, "leader").await {
+            Ok(_) | Err(WaitError::ShuttingDown) => self.check_running()?,
             Err(WaitError::Timeout(..)) => {
                 return Err(ConsensusError::Timeout { what: "an election", seconds: READY_SECONDS });
             }
         }
         self.raft.runtime_config().elect(true);
-        if alone { self.read(|_| ()).await } else { Ok(()) }
+        if is_sole_member { self.read(|_| ()).await } else { Ok(()) }
     }
 
-    fn running(&self) -> Result<()> {
-        self.raft.metrics().borrow().running_state.as_ref().map_or_else(|fatal| Err(stopped(fatal)), |()| Ok(()))
+    fn check_running(&self) -> Result<()> {
+        self.raft.metrics().borrow().running_state.as_ref().map_or_else(|fatal| Err(stopped_error(fatal)), |()| Ok(()))
     }
 }
 
 /// Opens the state directory on a blocking thread. A panic, which corrupt redb B-trees can cause, is reported as
 /// corruption.
-async fn recover<M: Machine>(options: &ConsensusOptions) -> Result<(Arc<Store>, LogStore, StateMachine<M>)> {
+async fn recover<M: ReplicatedMachine>(options: &ConsensusOptions) -> Result<(Arc<RaftDatabase>, LogStore, StateMachine<M>)> {
     let (dir, node_id) = (options.dir.clone(), options.node_id);
     let opened = spawn_blocking(move || {
-        let store = Arc::new(Store::open(&dir, node_id)?);
+        let store = Arc::new(RaftDatabase::open(&dir, node_id)?);
         Ok((Arc::clone(&store), LogStore::open(Arc::clone(&store))?, StateMachine::open(store)?))
     });
     let opened = opened.await.unwrap_or_else(|panic| Err(StoreError::Corrupt(format!("it cannot be read: {panic}"))));
-    opened.map_err(|error| error.at(&options.dir))
+    opened.map_err(|error| error.into_consensus_error(&options.dir))
 }
 
-fn config(options: &ConsensusOptions) -> Result<Config> {
+fn build_raft_config(options: &ConsensusOptions) -> Result<Config> {
     if options.snapshot_after == 0 {
         return Err(ConsensusError::Options { option: "snapshot_after", reason: "must be at least 1 log entry".into() });
     }
@@ -283,7 +289,7 @@ fn config(options: &ConsensusOptions) -> Result<Config> {
         // Elections are enabled once the membership is known.
         enable_elect: false,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_after),
-        max_in_snapshot_log_to_keep: KEEP_BEHIND_SNAPSHOT.min(options.snapshot_after),
+        max_in_snapshot_log_to_keep: RETAINED_SNAPSHOT_ENTRIES.min(options.snapshot_after),
         ..Config::default()
     };
     config.validate().map_err(|error| ConsensusError::Options { option: "rank", reason: error.to_string() })
@@ -292,35 +298,39 @@ fn config(options: &ConsensusOptions) -> Result<Config> {
 /// Encodes a batch and checks the size limits.
 ///
 /// Each entry is also decoded as a check, because an undecodable entry would stop the log now and at every later start.
-fn encode<M: Machine>(entries: &[M::Entry]) -> Result<Batch> {
+fn encode_batch<M: ReplicatedMachine>(entries: &[M::Entry]) -> Result<EntryBatch> {
     let codec = |source| ConsensusError::Codec { what: "entry", source };
     let mut batch = Vec::with_capacity(entries.len());
     let mut total = 0;
     for entry in entries {
         let bytes = postcard::to_stdvec(entry).map_err(codec)?;
-        limit("entry", bytes.len(), MAX_ENTRY_BYTES)?;
+        check_size("entry", bytes.len(), MAX_ENTRY_BYTES)?;
         postcard::from_bytes::<M::Entry>(&bytes).map_err(codec)?;
         total += bytes.len();
         batch.push(bytes);
     }
-    limit("batch", total, MAX_BATCH_BYTES)?;
-    Ok(Batch(batch))
+    check_size("batch", total, MAX_BATCH_BYTES)?;
+    Ok(EntryBatch(batch))
 }
 
-fn limit(what: &'static str, bytes: usize, limit: usize) -> Result<()> {
+fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<()> {
     if bytes > limit { Err(ConsensusError::TooLarge { what, bytes, limit }) } else { Ok(()) }
 }
 
 /// Waits for the Raft core to stop and publishes the reason, unless the stop was requested.
-async fn watch_core(mut metrics: watch::Receiver<Metrics>, closing: Arc<AtomicBool>, fire: watch::Sender<Option<String>>) {
+async fn watch_core(
+    mut metrics: watch::Receiver<Metrics>,
+    closing: Arc<AtomicBool>,
+    fatal_sender: watch::Sender<Option<String>>,
+) {
     let reason = match metrics.wait_for(|m| m.running_state.is_err()).await.as_deref() {
         Ok(Metrics { running_state: Err(Fatal::Stopped), .. }) | Err(_) if closing.load(Ordering::Acquire) => return,
         Ok(Metrics { running_state: Err(fatal), .. }) => fatal.to_string(),
         Ok(_) | Err(_) => "the Raft core stopped".to_string(),
     };
-    fire.send_replace(Some(reason));
+    fatal_sender.send_replace(Some(reason));
 }
 
-fn stopped(error: &impl ToString) -> ConsensusError {
+fn stopped_error(error: &impl ToString) -> ConsensusError {
     ConsensusError::Stopped { reason: error.to_string() }
 }

@@ -17,8 +17,8 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::store::{SNAPSHOT, Store, StoreError};
-use crate::consensus::{ConsensusError, Machine};
+use crate::consensus::store::{RaftDatabase, SNAPSHOT, StoreError};
+use crate::consensus::{ConsensusError, ReplicatedMachine};
 
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
@@ -27,8 +27,8 @@ openraft::declare_raft_types!(
     /// The openraft type configuration. Entries and replies stay encoded, so that one configuration serves every
     /// [`ReplicatedMachine`] and sizes are known before proposing.
     pub(crate) Types:
-        D = Batch,
-        R = Replies,
+        D = EntryBatch,
+        R = ReplyBatch,
         NodeId = u64,
         Node = BasicNode,
         Entry = openraft::Entry<Types>,
@@ -37,9 +37,9 @@ openraft::declare_raft_types!(
 
 /// One log entry: a batch of encoded state machine entries that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Batch(pub(crate) Vec<Vec<u8>>);
+pub(crate) struct EntryBatch(pub(crate) Vec<Vec<u8>>);
 
-impl Debug for Batch {
+impl Debug for EntryBatch {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "Batch({} entries, {} B)", self.0.len(), self.0.iter().map(Vec::len).sum::<usize>())
     }
@@ -47,7 +47,7 @@ impl Debug for Batch {
 
 /// The encoded replies to a batch, in the same order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Replies(pub(crate) Vec<Vec<u8>>);
+pub(crate) struct ReplyBatch(pub(crate) Vec<Vec<u8>>);
 
 /// A snapshot as stored in the database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl From<StoredSnapshot> for Snapshot<Types> {
 
 /// The state, together with the last log entry applied to it.
 #[derive(Debug)]
-pub(crate) struct Applied<M> {
+pub(crate) struct AppliedState<M> {
     /// The caller's state.
     pub(crate) machine: M,
     last: Option<LogId<u64>>,
@@ -75,8 +75,8 @@ pub(crate) struct Applied<M> {
 
 /// The state machine of one member. Clones share the state.
 pub(crate) struct StateMachine<M> {
-    store: Arc<Store>,
-    applied: Arc<RwLock<Applied<M>>>,
+    store: Arc<RaftDatabase>,
+    applied: Arc<RwLock<AppliedState<M>>>,
 }
 
 impl<M> Clone for StateMachine<M> {
@@ -85,26 +85,26 @@ impl<M> Clone for StateMachine<M> {
     }
 }
 
-impl<M: Machine> StateMachine<M> {
+impl<M: ReplicatedMachine> StateMachine<M> {
     /// Loads the latest snapshot, or starts from the default state if there is none.
-    pub(crate) fn open(store: Arc<Store>) -> std::result::Result<Self, StoreError> {
+    pub(crate) fn open(store: Arc<RaftDatabase>) -> std::result::Result<Self, StoreError> {
         let applied = match store.get::<StoredSnapshot>(SNAPSHOT)? {
-            Some(stored) => Applied {
+            Some(stored) => AppliedState {
                 machine: M::restore(&stored.data).map_err(|why| StoreError::Corrupt(format!("snapshot: {why}")))?,
                 last: stored.meta.last_log_id,
                 membership: stored.meta.last_membership,
             },
-            None => Applied { machine: M::default(), last: None, membership: StoredMembership::default() },
+            None => AppliedState { machine: M::default(), last: None, membership: StoredMembership::default() },
         };
         Ok(Self { store, applied: Arc::new(RwLock::new(applied)) })
     }
 
     /// Locks the state for reading. Hold the guard only briefly, because it blocks applying entries.
-    pub(crate) fn read(&self) -> std::result::Result<RwLockReadGuard<'_, Applied<M>>, ConsensusError> {
+    pub(crate) fn read(&self) -> std::result::Result<RwLockReadGuard<'_, AppliedState<M>>, ConsensusError> {
         self.applied.read().map_err(|_| ConsensusError::Stopped { reason: POISONED.into() })
     }
 
-    fn write(&self) -> Result<RwLockWriteGuard<'_, Applied<M>>> {
+    fn write(&self) -> Result<RwLockWriteGuard<'_, AppliedState<M>>> {
         Ok(self.applied.write().map_err(|_| StorageIOError::write_state_machine(AnyError::error(POISONED)))?)
     }
 
@@ -120,7 +120,7 @@ impl<M: Machine> StateMachine<M> {
 
 const POISONED: &str = "the state is unusable because applying an entry panicked";
 
-impl<M: Machine> RaftSnapshotBuilder<Types> for StateMachine<M> {
+impl<M: ReplicatedMachine> RaftSnapshotBuilder<Types> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
         let stored = {
             let applied = self.read().map_err(|error| StorageIOError::read_state_machine(AnyError::error(error)))?;
@@ -135,7 +135,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for StateMachine<M> {
     }
 }
 
-impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
+impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
@@ -143,7 +143,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Replies>>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ReplyBatch>>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -166,7 +166,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
             .map_err(|why| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(why)))?;
         self.save(stored).await?;
         let mut applied = self.write()?;
-        *applied = Applied { machine, last: meta.last_log_id, membership: meta.last_membership.clone() };
+        *applied = AppliedState { machine, last: meta.last_log_id, membership: meta.last_membership.clone() };
         Ok(())
     }
 
@@ -181,7 +181,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
 ///
 /// A panic in the state machine becomes an error that stops the log. Otherwise openraft would not notice the lost task,
 /// and proposers would wait forever.
-fn apply_entry<M: Machine>(applied: &mut Applied<M>, entry: Entry) -> Result<Replies> {
+fn apply_entry<M: ReplicatedMachine>(applied: &mut AppliedState<M>, entry: Entry) -> Result<ReplyBatch> {
     let replies = match entry.payload {
         EntryPayload::Blank => Ok(Vec::new()),
         EntryPayload::Membership(membership) => {
@@ -192,10 +192,10 @@ fn apply_entry<M: Machine>(applied: &mut Applied<M>, entry: Entry) -> Result<Rep
             .unwrap_or_else(|_| Err(AnyError::error("the state machine panicked"))),
     };
     applied.last = Some(entry.log_id);
-    Ok(Replies(replies.map_err(|why| StorageIOError::apply(entry.log_id, why))?))
+    Ok(ReplyBatch(replies.map_err(|why| StorageIOError::apply(entry.log_id, why))?))
 }
 
-fn apply_batch<M: Machine>(machine: &mut M, batch: &Batch) -> std::result::Result<Vec<Vec<u8>>, AnyError> {
+fn apply_batch<M: ReplicatedMachine>(machine: &mut M, batch: &EntryBatch) -> std::result::Result<Vec<Vec<u8>>, AnyError> {
     // Decode the whole batch first, so that it is applied entirely or not at all.
     let entries: std::result::Result<Vec<M::Entry>, _> = batch.0.iter().map(|bytes| postcard::from_bytes(bytes)).collect();
     let entries = entries.map_err(AnyError::error)?;

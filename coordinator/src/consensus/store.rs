@@ -35,7 +35,7 @@ const ANCHOR_FILE: &str = "anchor";
 ///
 /// Format 2 differs only in the state machine's snapshots, and the state machine can still read those.
 const FORMAT: u32 = 3;
-const OLDEST: u32 = 2;
+const OLDEST_FORMAT: u32 = 2;
 /// The redb cache size. Its default of 1 GiB is far more than the short log needs.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const CRC_BYTES: usize = 4;
@@ -76,7 +76,7 @@ pub(crate) enum StoreError {
 
 impl StoreError {
     /// Converts to the public error type, which names the state directory.
-    pub(crate) fn at(self, dir: &Path) -> ConsensusError {
+    pub(crate) fn into_consensus_error(self, dir: &Path) -> ConsensusError {
         let dir = dir.to_path_buf();
         match self {
             Self::AlreadyOpen => ConsensusError::AlreadyOpen { dir },
@@ -120,23 +120,23 @@ from_redb!(
 
 /// The format version and the owner of the state directory.
 #[derive(Debug, Serialize, Deserialize)]
-struct Identity {
+struct StoreIdentity {
     format: u32,
     node_id: u64,
 }
 
 /// The database of one member. Reads are not blocked while a write waits for the disk.
-pub(crate) struct Store {
+pub(crate) struct RaftDatabase {
     db: RwLock<Option<Database>>,
-    writer: Mutex<Writer>,
-    observer: OnceLock<Observer>,
-    is_scratch: AtomicBool,
+    writer: Mutex<WriterState>,
+    observer: OnceLock<WriteObserver>,
+    is_sync_disabled: AtomicBool,
 }
 
 /// A callback that receives the duration of each write.
-pub(crate) type Observer = Box<dyn Fn(Duration) + Send + Sync>;
+pub(crate) type WriteObserver = Box<dyn Fn(Duration) + Send + Sync>;
 
-impl Debug for Store {
+impl Debug for RaftDatabase {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").field("db", &self.db).field("writer", &self.writer).finish_non_exhaustive()
     }
@@ -144,37 +144,37 @@ impl Debug for Store {
 
 /// The state that only the single writer may access.
 #[derive(Debug)]
-struct Writer {
+struct WriterState {
     sequence: u64,
-    anchor: Anchor,
+    anchor: CommitAnchor,
 }
 
-impl Store {
+impl RaftDatabase {
     /// Opens or creates the database in `dir`, verifies every page, and checks that it belongs to this node.
     pub(crate) fn open(dir: &Path, node_id: u64) -> Result<Self> {
-        fs::create_dir_all(dir).map_err(file("create the directory"))?;
-        let (anchor, anchored) = Anchor::open(dir)?;
-        let db = open_database(dir, anchored)?;
+        fs::create_dir_all(dir).map_err(file_error("create the directory"))?;
+        let (anchor, anchor_sequence) = CommitAnchor::open(dir)?;
+        let db = open_database(dir, anchor_sequence)?;
         let store = Self {
             db: RwLock::new(Some(db)),
-            writer: Mutex::new(Writer { sequence: 0, anchor }),
+            writer: Mutex::new(WriterState { sequence: 0, anchor }),
             observer: OnceLock::new(),
-            is_scratch: false.into(),
+            is_sync_disabled: false.into(),
         };
         let sequence = store.get::<u64>(SEQUENCE)?;
-        check_sequence(sequence, anchored)?;
+        check_sequence(sequence, anchor_sequence)?;
         store.lock_writer()?.sequence = sequence.unwrap_or(0);
-        match store.get::<Identity>(IDENTITY)? {
-            Some(Identity { format, .. }) if !(OLDEST..=FORMAT).contains(&format) => {
+        match store.get::<StoreIdentity>(IDENTITY)? {
+            Some(StoreIdentity { format, .. }) if !(OLDEST_FORMAT..=FORMAT).contains(&format) => {
                 return Err(StoreError::Format { found: format });
             }
             Some(identity) if identity.node_id != node_id => {
                 return Err(StoreError::WrongNode { found: identity.node_id, expected: node_id });
             }
-            Some(Identity { format: FORMAT, .. }) => {}
+            Some(StoreIdentity { format: FORMAT, .. }) => {}
             // The directory is new or has an older format. Stamp it with the current format, so that older releases no
             // longer open it.
-            _ => store.write_now(|changes| changes.put(IDENTITY, &Identity { format: FORMAT, node_id }))?,
+            _ => store.write_blocking(|changes| changes.put(IDENTITY, &StoreIdentity { format: FORMAT, node_id }))?,
         }
         Ok(store)
     }
@@ -187,7 +187,7 @@ impl Store {
                 Err(TableError::TableDoesNotExist(_)) => return Ok(None),
                 Err(error) => return Err(error.into()),
             };
-            table.get(slot)?.map(|record| unseal(Key::Slot(slot), record.value())).transpose()
+            table.get(slot)?.map(|record| decode_record(RecordKey::Slot(slot), record.value())).transpose()
         })
     }
 
@@ -203,7 +203,7 @@ impl Store {
             for item in table.range::<u64>(range)? {
                 let (index, record) = item?;
                 let index = index.value();
-                let entry: Entry = unseal(Key::Entry(index), record.value())?;
+                let entry: Entry = decode_record(RecordKey::Entry(index), record.value())?;
                 if entries.last().is_some_and(|last| last.log_id.index + 1 != index) || entry.log_id.index != index {
                     return Err(StoreError::Corrupt(format!("the log has a gap before entry {index}")));
                 }
@@ -216,7 +216,9 @@ impl Store {
     /// Returns the last log entry.
     pub(crate) fn last_entry(&self) -> Result<Option<Entry>> {
         self.read(|txn| match txn.open_table(LOG) {
-            Ok(table) => table.last()?.map(|(index, record)| unseal(Key::Entry(index.value()), record.value())).transpose(),
+            Ok(table) => {
+                table.last()?.map(|(index, record)| decode_record(RecordKey::Entry(index.value()), record.value())).transpose()
+            }
             Err(TableError::TableDoesNotExist(_)) => Ok(None),
             Err(error) => Err(error.into()),
         })
@@ -227,43 +229,43 @@ impl Store {
     /// The write runs on a blocking thread, and completes even if the returned future is dropped.
     pub(crate) async fn write<F>(self: &Arc<Self>, change: F) -> Result<()>
     where
-        F: FnOnce(&mut Changes<'_>) -> Result<()> + Send + 'static,
+        F: FnOnce(&mut StoreTransaction<'_>) -> Result<()> + Send + 'static,
     {
         let store = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || store.write_now(change)).await;
+        let written = tokio::task::spawn_blocking(move || store.write_blocking(change)).await;
         written.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
     }
 
     /// Registers a callback for write durations. Only the first registration takes effect.
-    pub(crate) fn observe_writes(&self, observer: Observer) {
+    pub(crate) fn observe_writes(&self, observer: WriteObserver) {
         // A second observer would count the same writes twice.
         let _ = self.observer.set(observer);
     }
 
     /// Stops waiting for writes to reach the disk.
-    pub(crate) fn make_scratch(&self) {
-        self.is_scratch.store(true, Ordering::Relaxed);
+    pub(crate) fn disable_sync(&self) {
+        self.is_sync_disabled.store(true, Ordering::Relaxed);
     }
 
     /// Closes the database and releases the lock. Later calls fail with [`StoreError::Closed`].
     pub(crate) fn close(&self) -> Result<()> {
         let db = self.db.write().map_err(|_| StoreError::Writer("a reader panicked".into()))?.take();
         db.map_or(Ok(()), |db| db.close())?;
-        self.lock_writer()?.anchor.file.unlock().map_err(file("unlock the directory"))
+        self.lock_writer()?.anchor.file.unlock().map_err(file_error("unlock the directory"))
     }
 
-    fn write_now(&self, change: impl FnOnce(&mut Changes<'_>) -> Result<()>) -> Result<()> {
+    fn write_blocking(&self, change: impl FnOnce(&mut StoreTransaction<'_>) -> Result<()>) -> Result<()> {
         let mut writer = self.lock_writer()?;
         let began = Instant::now();
         let guard = self.db.read().map_err(|_| StoreError::Writer("a reader panicked".into()))?;
         let mut txn = guard.as_ref().ok_or(StoreError::Closed)?.begin_write()?;
         let sequence = writer.sequence + 1;
         // Even with syncing disabled, sync every 256th write, because redb frees pages only on durable commits.
-        if self.is_scratch.load(Ordering::Relaxed) && sequence % 256 != 0 {
+        if self.is_sync_disabled.load(Ordering::Relaxed) && sequence % 256 != 0 {
             txn.set_durability(Durability::None)?;
         }
         {
-            let mut changes = Changes { log: txn.open_table(LOG)?, slots: txn.open_table(SLOTS)? };
+            let mut changes = StoreTransaction { log: txn.open_table(LOG)?, slots: txn.open_table(SLOTS)? };
             change(&mut changes)?;
             changes.put(SEQUENCE, &sequence)?;
         }
@@ -278,33 +280,33 @@ impl Store {
         read(&guard.as_ref().ok_or(StoreError::Closed)?.begin_read()?)
     }
 
-    fn lock_writer(&self) -> Result<std::sync::MutexGuard<'_, Writer>> {
+    fn lock_writer(&self) -> Result<std::sync::MutexGuard<'_, WriterState>> {
         self.writer.lock().map_err(|_| StoreError::Writer("an earlier write panicked".into()))
     }
 }
 
 /// An open write transaction.
-pub(crate) struct Changes<'t> {
+pub(crate) struct StoreTransaction<'t> {
     log: Table<'t, u64, &'static [u8]>,
     slots: Table<'t, &'static str, &'static [u8]>,
 }
 
-impl Changes<'_> {
+impl StoreTransaction<'_> {
     /// Replaces the record in a slot.
     pub(crate) fn put<T: Serialize>(&mut self, slot: &str, value: &T) -> Result<()> {
-        self.slots.insert(slot, seal(Key::Slot(slot), value)?.as_slice())?;
+        self.slots.insert(slot, encode_record(RecordKey::Slot(slot), value)?.as_slice())?;
         Ok(())
     }
 
     /// Returns the record in a slot, as seen by this transaction.
     pub(crate) fn get<T: DeserializeOwned>(&self, slot: &str) -> Result<Option<T>> {
-        self.slots.get(slot)?.map(|record| unseal(Key::Slot(slot), record.value())).transpose()
+        self.slots.get(slot)?.map(|record| decode_record(RecordKey::Slot(slot), record.value())).transpose()
     }
 
     /// Writes a log entry at its index.
     pub(crate) fn insert(&mut self, entry: &Entry) -> Result<()> {
         let index = entry.log_id.index;
-        self.log.insert(index, seal(Key::Entry(index), entry)?.as_slice())?;
+        self.log.insert(index, encode_record(RecordKey::Entry(index), entry)?.as_slice())?;
         Ok(())
     }
 
@@ -320,37 +322,37 @@ impl Changes<'_> {
 /// It is written after the commit and is not synced. A stale anchor is harmless, and an anchor that is ahead of the
 /// database proves that a commit was lost.
 #[derive(Debug)]
-struct Anchor {
+struct CommitAnchor {
     file: File,
 }
 
-impl Anchor {
+impl CommitAnchor {
     /// Opens or creates the file and locks it, which locks the directory. Also returns the stored sequence number, if
     /// any.
     fn open(dir: &Path) -> Result<(Self, Option<u64>)> {
         let path = dir.join(ANCHOR_FILE);
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).clone();
-        let mut file = options.open(path).map_err(self::file("open the anchor file"))?;
+        let mut file = options.open(path).map_err(self::file_error("open the anchor file"))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => StoreError::AlreadyOpen,
             TryLockError::Error(source) => StoreError::File { what: "lock the anchor file", source },
         })?;
         let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes).map_err(self::file("read the anchor file"))?;
-        let anchored = unseal::<[u8; 8]>(Key::Slot(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
+        file.read_to_end(&mut bytes).map_err(self::file_error("read the anchor file"))?;
+        let anchored = decode_record::<[u8; 8]>(RecordKey::Slot(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
         if anchored.is_none() {
             if !bytes.is_empty() {
                 tracing::warn!(dir = %dir.display(), "the anchor file is unreadable and will be rewritten");
             }
-            file.sync_all().map_err(self::file("sync the anchor file"))?;
+            file.sync_all().map_err(self::file_error("sync the anchor file"))?;
         }
         Ok((Self { file }, anchored))
     }
 
     fn set(&mut self, sequence: u64) -> Result<()> {
-        let record = seal(Key::Slot(ANCHOR_FILE), &sequence.to_be_bytes())?;
+        let record = encode_record(RecordKey::Slot(ANCHOR_FILE), &sequence.to_be_bytes())?;
         let written = self.file.seek(SeekFrom::Start(0)).and_then(|_| self.file.write_all(&record));
-        written.map_err(file("write the anchor file"))
+        written.map_err(file_error("write the anchor file"))
     }
 }
 
@@ -360,19 +362,21 @@ impl Anchor {
 /// crash.
 fn open_database(dir: &Path, anchored: Option<u64>) -> Result<Database> {
     let path = dir.join(DATABASE_FILE);
-    if !path.try_exists().map_err(file("check whether the database exists"))? {
+    if !path.try_exists().map_err(file_error("check whether the database exists"))? {
         if anchored.is_some() {
             return Err(StoreError::Corrupt(format!("its database {DATABASE_FILE} is missing")));
         }
-        let making = dir.join(format!("{DATABASE_FILE}.new"));
-        match fs::remove_file(&making) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(file("remove a partially created database")(error)),
+        let temporary = dir.join(format!("{DATABASE_FILE}.new"));
+        match fs::remove_file(&temporary) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(file_error("remove a partially created database")(error));
+            }
             _ => {}
         }
-        Database::create(&making)?.close()?;
-        fs::rename(&making, &path).map_err(file("rename the new database"))?;
+        Database::create(&temporary)?.close()?;
+        fs::rename(&temporary, &path).map_err(file_error("rename the new database"))?;
         // Sync the directory, so that the entries of both files survive a power failure.
-        File::open(dir).and_then(|folder| folder.sync_all()).map_err(file("sync the directory"))?;
+        File::open(dir).and_then(|folder| folder.sync_all()).map_err(file_error("sync the directory"))?;
     }
     Ok(redb::Builder::new().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path)?)
 }
@@ -389,12 +393,12 @@ fn check_sequence(sequence: Option<u64>, anchored: Option<u64>) -> Result<()> {
 
 /// The key of a record. The checksum covers it, so that a record under the wrong key is detected as corrupt.
 #[derive(Clone, Copy)]
-enum Key<'k> {
+enum RecordKey<'k> {
     Slot(&'k str),
     Entry(u64),
 }
 
-impl Display for Key<'_> {
+impl Display for RecordKey<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Slot(slot) => write!(f, "record {slot}"),
@@ -404,7 +408,7 @@ impl Display for Key<'_> {
 }
 
 /// Encodes a value and prepends the checksum of its key and bytes.
-fn seal<T: Serialize>(key: Key<'_>, value: &T) -> Result<Vec<u8>> {
+fn encode_record<T: Serialize>(key: RecordKey<'_>, value: &T) -> Result<Vec<u8>> {
     let mut record =
         postcard::to_extend(value, vec![0; CRC_BYTES]).map_err(|source| StoreError::Encode { what: key.to_string(), source })?;
     let crc = checksum(key, &record[CRC_BYTES..]);
@@ -413,7 +417,7 @@ fn seal<T: Serialize>(key: Key<'_>, value: &T) -> Result<Vec<u8>> {
 }
 
 /// Verifies the checksum and decodes a record written by [`encode_record`].
-fn unseal<T: DeserializeOwned>(key: Key<'_>, record: &[u8]) -> Result<T> {
+fn decode_record<T: DeserializeOwned>(key: RecordKey<'_>, record: &[u8]) -> Result<T> {
     let damaged = |why: &str| StoreError::Corrupt(format!("{key}: {why}"));
     let (crc, value) = record.split_at_checked(CRC_BYTES).ok_or_else(|| damaged("shorter than its checksum"))?;
     if crc != checksum(key, value) {
@@ -422,17 +426,17 @@ fn unseal<T: DeserializeOwned>(key: Key<'_>, record: &[u8]) -> Result<T> {
     postcard::from_bytes(value).map_err(|error| damaged(&error.to_string()))
 }
 
-fn checksum(key: Key<'_>, value: &[u8]) -> [u8; CRC_BYTES] {
+fn checksum(key: RecordKey<'_>, value: &[u8]) -> [u8; CRC_BYTES] {
     let mut hasher = crc32fast::Hasher::new();
     match key {
-        Key::Slot(slot) => hasher.update(slot.as_bytes()),
-        Key::Entry(index) => hasher.update(&index.to_be_bytes()),
+        RecordKey::Slot(slot) => hasher.update(slot.as_bytes()),
+        RecordKey::Entry(index) => hasher.update(&index.to_be_bytes()),
     }
     hasher.update(value);
     hasher.finalize().to_le_bytes()
 }
 
-fn file(what: &'static str) -> impl FnOnce(io::Error) -> StoreError {
+fn file_error(what: &'static str) -> impl FnOnce(io::Error) -> StoreError {
     move |source| StoreError::File { what, source }
 }
 
@@ -442,13 +446,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_another_format_is_refused() {
+    fn directory_with_newer_format_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), 1).unwrap();
-        store.write_now(|changes| changes.put(IDENTITY, &Identity { format: FORMAT + 1, node_id: 1 })).unwrap();
+        let store = RaftDatabase::open(dir.path(), 1).unwrap();
+        store.write_blocking(|changes| changes.put(IDENTITY, &StoreIdentity { format: FORMAT + 1, node_id: 1 })).unwrap();
         store.close().unwrap();
         drop(store);
-        let error = Store::open(dir.path(), 1).err().unwrap().at(dir.path());
+        let error = RaftDatabase::open(dir.path(), 1).err().unwrap().into_consensus_error(dir.path());
         assert!(matches!(error, ConsensusError::Format { found, expected: FORMAT, .. } if found == FORMAT + 1), "{error}");
         assert!(error.to_string().ends_with("use the version that wrote it"), "{error}");
     }

@@ -15,12 +15,14 @@ use tempfile::TempDir;
 
 use crate::consensus::log::LogStore;
 use crate::consensus::state_machine::{StateMachine, Types};
-use crate::consensus::store::Store;
-use crate::consensus::{Consensus, ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, Machine, Member};
+use crate::consensus::store::RaftDatabase;
+use crate::consensus::{
+    ConsensusError, ConsensusLog, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, RaftMember, ReplicatedMachine,
+};
 
 /// A state machine that counts how often each string was added.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Tally(BTreeMap<String, u64>);
+struct StringCounter(BTreeMap<String, u64>);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Change {
@@ -39,7 +41,7 @@ impl<'de> Deserialize<'de> for Opaque {
     }
 }
 
-impl Machine for Tally {
+impl ReplicatedMachine for StringCounter {
     type Entry = Change;
     type Reply = u64;
 
@@ -71,27 +73,27 @@ fn options(dir: &Path) -> ConsensusOptions {
     ConsensusOptions { dir: dir.to_path_buf(), node_id: 7, rank: 0, snapshot_after: 1000 }
 }
 
-async fn open(dir: &Path) -> Consensus<Tally> {
-    Consensus::open(options(dir)).await.unwrap()
+async fn open(dir: &Path) -> ConsensusLog<StringCounter> {
+    ConsensusLog::open(options(dir)).await.unwrap()
 }
 
-async fn refusal(options: ConsensusOptions) -> ConsensusError {
-    Consensus::<Tally>::open(options).await.unwrap_err()
+async fn open_error(options: ConsensusOptions) -> ConsensusError {
+    ConsensusLog::<StringCounter>::open(options).await.unwrap_err()
 }
 
-struct Stores;
+struct TestStoreBuilder;
 
-impl StoreBuilder<Types, LogStore, StateMachine<Tally>, TempDir> for Stores {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine<Tally>), StorageError<u64>> {
+impl StoreBuilder<Types, LogStore, StateMachine<StringCounter>, TempDir> for TestStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine<StringCounter>), StorageError<u64>> {
         let dir = tempfile::tempdir().unwrap();
-        let store = Arc::new(Store::open(dir.path(), 0).unwrap());
+        let store = Arc::new(RaftDatabase::open(dir.path(), 0).unwrap());
         Ok((dir, LogStore::open(Arc::clone(&store)).unwrap(), StateMachine::open(store).unwrap()))
     }
 }
 
 #[test]
 fn the_store_passes_the_storage_suite_of_openraft() {
-    Suite::test_all(Stores).unwrap();
+    Suite::test_all(TestStoreBuilder).unwrap();
 }
 
 #[tokio::test]
@@ -102,17 +104,17 @@ async fn entries_survive_a_restart_and_are_applied_once() {
     assert_eq!(log.propose(add("a")).await.unwrap(), 2);
     assert_eq!(log.propose_all(vec![add("b"), add("a"), add("b")]).await.unwrap(), [1, 3, 2]);
     assert_eq!(log.propose_all(vec![]).await.unwrap(), [0u64; 0]);
-    let before = log.read(Tally::clone).await.unwrap();
+    let before = log.read(StringCounter::clone).await.unwrap();
     log.shutdown().await.unwrap();
     for _ in 0..3 {
         let log = open(dir.path()).await;
-        assert_eq!(log.read(Tally::clone).await.unwrap(), before);
+        assert_eq!(log.read(StringCounter::clone).await.unwrap(), before);
         log.shutdown().await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_member_is_ready_at_once_and_the_term_rises_at_every_start() {
+async fn member_starts_quickly_and_term_increases_at_every_start() {
     let dir = tempfile::tempdir().unwrap();
     let mut term = 0;
     for _ in 0..4 {
@@ -122,7 +124,7 @@ async fn a_member_is_ready_at_once_and_the_term_rises_at_every_start() {
         assert!(ready < Duration::from_secs(3), "ready after {ready:?}");
         assert!(log.term() > term, "term {} after {term}", log.term());
         assert_eq!(log.leader(), Some(7));
-        assert_eq!(log.members(), [Member { id: 7, address: String::new(), voter: true }]);
+        assert_eq!(log.members(), [RaftMember { id: 7, address: String::new(), voter: true }]);
         term = log.term();
         log.propose(add("x")).await.unwrap();
         log.shutdown().await.unwrap();
@@ -147,31 +149,31 @@ async fn concurrent_proposals_are_all_applied() {
 }
 
 #[tokio::test]
-async fn a_snapshot_shortens_the_log_and_the_rest_is_replayed() {
+async fn snapshot_compacts_the_log_and_later_entries_are_replayed() {
     let dir = tempfile::tempdir().unwrap();
     let small = ConsensusOptions { snapshot_after: 10, ..options(dir.path()) };
-    let log = Consensus::<Tally>::open(small.clone()).await.unwrap();
+    let log = ConsensusLog::<StringCounter>::open(small.clone()).await.unwrap();
     for i in 0..35 {
         log.propose(add(format!("{}", i % 3))).await.unwrap();
     }
     log.snapshot().await.unwrap();
     log.snapshot().await.unwrap();
     log.propose(add("tail")).await.unwrap();
-    let before = log.read(Tally::clone).await.unwrap();
+    let before = log.read(StringCounter::clone).await.unwrap();
     log.shutdown().await.unwrap();
 
-    let store = Arc::new(Store::open(dir.path(), 7).unwrap());
+    let store = Arc::new(RaftDatabase::open(dir.path(), 7).unwrap());
     let kept = store.entries(..).unwrap();
     assert!(kept.len() <= 12 && kept[0].log_id.index > 20, "{} entries from {}", kept.len(), kept[0].log_id.index);
     store.close().unwrap();
 
-    let log = Consensus::<Tally>::open(small).await.unwrap();
-    assert_eq!(log.read(Tally::clone).await.unwrap(), before);
+    let log = ConsensusLog::<StringCounter>::open(small).await.unwrap();
+    assert_eq!(log.read(StringCounter::clone).await.unwrap(), before);
     log.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn what_does_not_belong_into_the_log_is_refused_and_the_log_goes_on() {
+async fn invalid_entries_are_rejected_without_stopping_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
     let error = log.propose(add("x".repeat(MAX_ENTRY_BYTES))).await.unwrap_err();
@@ -188,30 +190,30 @@ async fn what_does_not_belong_into_the_log_is_refused_and_the_log_goes_on() {
 }
 
 #[tokio::test]
-async fn options_and_folders_that_do_not_fit_are_refused() {
+async fn invalid_options_and_directories_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let error = refusal(ConsensusOptions { snapshot_after: 0, ..options(dir.path()) }).await;
+    let error = open_error(ConsensusOptions { snapshot_after: 0, ..options(dir.path()) }).await;
     assert!(matches!(error, ConsensusError::Options { option: "snapshot_after", .. }), "{error}");
 
     let log = open(dir.path()).await;
-    let error = refusal(options(dir.path())).await;
+    let error = open_error(options(dir.path())).await;
     assert!(matches!(error, ConsensusError::AlreadyOpen { .. }), "{error}");
     log.shutdown().await.unwrap();
 
-    let error = refusal(ConsensusOptions { node_id: 8, ..options(dir.path()) }).await;
+    let error = open_error(ConsensusOptions { node_id: 8, ..options(dir.path()) }).await;
     assert!(matches!(error, ConsensusError::WrongNode { found: 7, expected: 8, .. }), "{error}");
 
     let file = dir.path().join("a-file");
     fs::write(&file, "").unwrap();
-    let error = refusal(options(&file)).await;
+    let error = open_error(options(&file)).await;
     assert!(matches!(error, ConsensusError::Storage { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn a_panic_in_the_machine_stops_the_log_and_says_so() {
+async fn state_machine_panic_stops_the_log_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
-    let fatal = log.fatal();
+    let fatal = log.wait_for_failure();
     assert_eq!(log.propose(add("a")).await.unwrap(), 1);
     let error = log.propose(Change::Panic).await.unwrap_err();
     assert!(matches!(error, ConsensusError::Stopped { .. }), "{error}");
@@ -222,16 +224,16 @@ async fn a_panic_in_the_machine_stops_the_log_and_says_so() {
     log.shutdown().await.unwrap();
     // The entry is in the log, so every start replays it, reports the panic and unlocks the directory.
     for _ in 0..2 {
-        let error = refusal(options(dir.path())).await;
+        let error = open_error(options(dir.path())).await;
         assert!(error.to_string().contains("the state machine panicked"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn an_orderly_shutdown_is_not_fatal_and_ends_other_handles() {
+async fn graceful_shutdown_is_not_fatal_and_stops_other_handles() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
-    let (other, fatal) = (log.clone(), log.fatal());
+    let (other, fatal) = (log.clone(), log.wait_for_failure());
     log.shutdown().await.unwrap();
     assert!(matches!(other.propose(add("a")).await.unwrap_err(), ConsensusError::Stopped { .. }));
     assert!(matches!(other.read(|_| ()).await.unwrap_err(), ConsensusError::Stopped { .. }));
@@ -241,62 +243,62 @@ async fn an_orderly_shutdown_is_not_fatal_and_ends_other_handles() {
 }
 
 /// Returns two images of a state directory after some writes: as a crash would leave it, and after a graceful shutdown.
-async fn images() -> [BTreeMap<String, Vec<u8>>; 2] {
+async fn create_disk_images() -> [BTreeMap<String, Vec<u8>>; 2] {
     let dir = tempfile::tempdir().unwrap();
-    let log = Consensus::<Tally>::open(ConsensusOptions { snapshot_after: 15, ..options(dir.path()) }).await.unwrap();
+    let log = ConsensusLog::<StringCounter>::open(ConsensusOptions { snapshot_after: 15, ..options(dir.path()) }).await.unwrap();
     for i in 0..40 {
         log.propose(add(format!("entry {i}"))).await.unwrap();
     }
     log.snapshot().await.unwrap();
     log.propose(add("last")).await.unwrap();
-    let crashed = files(dir.path());
+    let crashed = read_files(dir.path());
     log.shutdown().await.unwrap();
-    [crashed, files(dir.path())]
+    [crashed, read_files(dir.path())]
 }
 
-fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap())).collect()
 }
 
 /// Opens a disk image and returns its state.
-async fn try_image(image: &BTreeMap<String, Vec<u8>>) -> Result<Tally, ConsensusError> {
+async fn try_image(image: &BTreeMap<String, Vec<u8>>) -> Result<StringCounter, ConsensusError> {
     let dir = tempfile::tempdir().unwrap();
     image.iter().for_each(|(name, bytes)| fs::write(dir.path().join(name), bytes).unwrap());
-    let log = Consensus::<Tally>::open(options(dir.path())).await?;
-    let tally = log.read(Tally::clone).await?;
+    let log = ConsensusLog::<StringCounter>::open(options(dir.path())).await?;
+    let tally = log.read(StringCounter::clone).await?;
     log.shutdown().await?;
     Ok(tally)
 }
 
 #[tokio::test]
 async fn a_flipped_bit_is_detected_or_harmless() {
-    for image in images().await {
-        let sound = try_image(&image).await.unwrap();
-        assert_eq!(sound.0.len(), 41);
-        let (mut refused, mut harmless) = (0, 0);
+    for image in create_disk_images().await {
+        let expected = try_image(&image).await.unwrap();
+        assert_eq!(expected.0.len(), 41);
+        let (mut detected, mut harmless) = (0, 0);
         for (name, bytes) in &image {
-            for at in places(bytes) {
+            for at in bits_to_flip(bytes) {
                 let mut damaged = image.clone();
                 damaged.get_mut(name).unwrap()[at / 8] ^= 1 << (at % 8);
                 match try_image(&damaged).await {
                     Ok(tally) => {
-                        assert_eq!(tally, sound, "silently wrong after bit {at} of {name}");
+                        assert_eq!(tally, expected, "silently wrong after bit {at} of {name}");
                         harmless += 1;
                     }
                     Err(error) => {
                         assert!(matches!(error, ConsensusError::Corrupt { .. }), "bit {at} of {name}: {error}");
-                        refused += 1;
+                        detected += 1;
                     }
                 }
             }
         }
-        assert!(refused > 10, "{refused} detected, {harmless} harmless");
+        assert!(detected > 10, "{detected} detected, {harmless} harmless");
     }
 }
 
 /// Returns the bits to flip: the header flags, a sample of the header and both commit slots, and a sample of the rest.
-fn places(bytes: &[u8]) -> Vec<usize> {
+fn bits_to_flip(bytes: &[u8]) -> Vec<usize> {
     let flags = (72..80).filter(|bit| bit / 8 < bytes.len());
     let header = (0..bytes.len().min(320)).step_by(7);
     let rest = (320..bytes.len()).filter(|&byte| bytes[byte] != 0).step_by(997);
@@ -305,7 +307,7 @@ fn places(bytes: &[u8]) -> Vec<usize> {
 
 #[tokio::test]
 async fn lost_commits_and_missing_files_are_detected() {
-    let [_, image] = images().await;
+    let [_, image] = create_disk_images().await;
     for (damage, remove) in [("database", "log.redb"), ("truncated", ""), ("older", "")] {
         let mut damaged = image.clone();
         damaged.remove(remove);
@@ -313,12 +315,12 @@ async fn lost_commits_and_missing_files_are_detected() {
             "truncated" => damaged.get_mut("log.redb").unwrap().truncate(8192),
             "older" => {
                 // A valid database that is older than the anchor.
-                let [crashed, _] = images().await;
+                let [crashed, _] = create_disk_images().await;
                 let dir = tempfile::tempdir().unwrap();
                 let log = open(dir.path()).await;
                 log.shutdown().await.unwrap();
                 damaged = BTreeMap::from([
-                    ("log.redb".to_string(), files(dir.path())["log.redb"].clone()),
+                    ("log.redb".to_string(), read_files(dir.path())["log.redb"].clone()),
                     ("anchor".to_string(), crashed["anchor"].clone()),
                 ]);
             }
@@ -329,7 +331,7 @@ async fn lost_commits_and_missing_files_are_detected() {
     }
     // A crash during creation leaves a partial database under the temporary name.
     let half = BTreeMap::from([("anchor".to_string(), vec![]), ("log.redb.new".to_string(), vec![0; 9999])]);
-    assert_eq!(try_image(&half).await.unwrap(), Tally::default());
+    assert_eq!(try_image(&half).await.unwrap(), StringCounter::default());
     // The database is still usable without its anchor.
     let mut without = image.clone();
     without.remove("anchor");

@@ -2,87 +2,88 @@
 //! features.
 
 use serde_json::json;
-use sheaf_dataflow::measures::Own;
-use sheaf_dataflow::view::Beside;
-use sheaf_job::features::frame::meant;
-use sheaf_job::{Explanation, Job, JobError};
-use sheaf_learn::explain::dependence::{Dependence, dependence};
-use sheaf_learn::explain::sample::{self, Sample};
-use sheaf_learn::metrics::Metric;
-use sheaf_learn::metrics::assess::{Assessed, Assessment, Measured};
+use sheaf_dataflow::custom_metrics::CustomMetricPlan;
+use sheaf_dataflow::view::AuxiliaryColumn;
+use sheaf_job::features::frame::suggest_name;
+use sheaf_job::{ExplanationSpec, Job, JobError};
+use sheaf_learn::explain::dependence::{PartialDependence, partial_dependence};
+use sheaf_learn::explain::sample::{self, RowSample};
+use sheaf_learn::metrics::MetricDefinition;
+use sheaf_learn::metrics::assess::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::metrics::intervals::mean_and_deviation;
-use sheaf_learn::model::Task;
-use sheaf_learn::shard::{Schema, Segment};
-use sheaf_records::fault::Fault;
+use sheaf_learn::model::PredictionTask;
+use sheaf_learn::shard::{DataSplit, EncodedSchema};
+use sheaf_records::error::ExecutionError;
 use sheaf_records::job_result::{ModelExplanation, PermutationImportance};
 
-use super::Driver;
-use super::lane::Lane;
-use super::measuring::{Rows, Subject, request};
+use super::JobDriver;
+use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
+use super::lane::StageLane;
 
 /// The approximate number of values (rows times features) in the sample.
-const VALUES: usize = 1 << 18;
+const SAMPLE_VALUES: usize = 1 << 18;
 /// The minimum and maximum number of sampled rows.
-const ROWS: (usize, usize) = (256, 2_000);
+const SAMPLE_ROW_RANGE: (usize, usize) = (256, 2_000);
 /// The number of features that get a partial dependence curve if the job names none.
-const SHOWN: usize = 6;
+const DEFAULT_DEPENDENCE_FEATURES: usize = 6;
 
 /// Returns the indices of the features listed in `evaluate.explain.dependence`.
-pub fn named(job: &Job, schema: &Schema) -> Result<Vec<usize>, JobError> {
-    let place = |name: &String| {
+pub fn resolve_dependence_features(job: &Job, schema: &EncodedSchema) -> Result<Vec<usize>, JobError> {
+    let feature_index = |name: &String| {
         schema.features.iter().position(|feature| feature.name == *name && !feature.kind.is_sparse()).ok_or_else(|| {
             let names = schema.features.iter().filter(|feature| !feature.kind.is_sparse()).map(|feature| feature.name.as_str());
             JobError::at("evaluate.explain.dependence", format!("`{name}` is not a numeric or categorical feature of the model"))
-                .hint(meant(name, names, "available features:"))
+                .hint(suggest_name(name, names, "available features:"))
         })
     };
-    job.evaluate.explain.iter().flat_map(|wanted| &wanted.dependence).map(place).collect()
+    job.evaluate.explain.iter().flat_map(|wanted| &wanted.dependence).map(feature_index).collect()
 }
 
 /// Computes the explanation on a data split, if the job requests one.
 pub async fn run(
-    driver: &mut Driver,
+    driver: &mut JobDriver,
     job: &Job,
-    rows: &Rows<'_>,
-    subject: Subject<'_>,
-    segment: Option<Segment>,
-) -> Result<Option<ModelExplanation>, Fault> {
-    let (Some(wanted), Some(segment)) = (&job.evaluate.explain, segment) else { return Ok(None) };
-    if let Some(found) = driver.enter("explain", "").await? {
-        return Ok(Some(found));
+    rows: &EvaluationData<'_>,
+    subject: EvaluatedModel<'_>,
+    segment: Option<DataSplit>,
+) -> Result<Option<ModelExplanation>, ExecutionError> {
+    let (Some(options), Some(segment)) = (&job.evaluate.explain, segment) else { return Ok(None) };
+    if let Some(explanation) = driver.enter_phase("explain", "").await? {
+        return Ok(Some(explanation));
     }
-    let mut lane = Lane::alone(driver, rows.dataset);
-    let found = explain(&mut lane, job, wanted, subject, segment).await?;
-    driver.book(lane.account);
-    driver.finish(&found).await?;
-    Ok(Some(found))
+    let mut lane = StageLane::single(driver, rows.dataset);
+    let explanation = explain(&mut lane, job, options, subject, segment).await?;
+    driver.record_lane_timings(lane.timings);
+    driver.finish_phase(&explanation).await?;
+    Ok(Some(explanation))
 }
 
 async fn explain(
-    lane: &mut Lane<'_>,
+    lane: &mut StageLane<'_>,
     job: &Job,
-    wanted: &Explanation,
-    subject: Subject<'_>,
-    segment: Segment,
-) -> Result<ModelExplanation, Fault> {
+    options: &ExplanationSpec,
+    subject: EvaluatedModel<'_>,
+    segment: DataSplit,
+) -> Result<ModelExplanation, ExecutionError> {
     let (task, schema) = (subject.model.task(), &subject.pipeline.schema);
-    let metric = Metric::parse(task, wanted.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
-    let mut question = subject.question(segment, vec![metric.name.to_owned()], &Own::default());
-    let lots = Some(question.view.add(Beside::Lot(None)));
-    let params =
-        json!({"segment": segment, "seed": job.seed, "most": (VALUES / schema.features.len().max(1)).clamp(ROWS.0, ROWS.1)});
+    let metric = MetricDefinition::parse(task, options.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
+    let mut assessment = subject.assessment_request(segment, vec![metric.name.to_owned()], &CustomMetricPlan::default());
+    let lots = Some(assessment.view.add_auxiliary(AuxiliaryColumn::Lot(None)));
+    let params = json!({"segment": segment, "seed": job.seed, "most": (SAMPLE_VALUES / schema.features.len().max(1)).clamp(SAMPLE_ROW_RANGE.0, SAMPLE_ROW_RANGE.1)});
     // The sampled rows supply the permuted values, and are also the background rows for partial dependence.
-    let donors: Sample = lane.ask(request("sample rows", sample::NAME, question.view.clone(), params)).await?;
-    let drawn = donors.shard(schema);
-    question.asked = Assessment { lots, seed: job.seed, repeats: wanted.repeats, donors, ..question.asked };
-    let assessed: Assessed = lane.ask(question.request()).await?;
+    let donors: RowSample = lane.compute(build_fit_request("sample rows", sample::NAME, assessment.view.clone(), params)).await?;
+    let background = donors.to_shard(schema);
+    assessment.assessment = AssessmentSpec { lots, seed: job.seed, repeats: options.repeats, donors, ..assessment.assessment };
+    let assessed: AssessmentResult = lane.compute(assessment.into_fit_request()).await?;
 
     // The importance of a feature is the mean worsening of the metric when that feature is permuted.
     let sign = if metric.higher_is_better { 1.0 } else { -1.0 };
-    let loss = |shuffled: &Measured| Some(sign * (assessed.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
-    let of =
-        |(at, repeats): (usize, &Vec<Measured>)| Some((at, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?));
-    let mut losses: Vec<(usize, (f64, f64))> = assessed.shuffled.iter().enumerate().filter_map(of).collect();
+    let loss =
+        |shuffled: &CaseMetrics| Some(sign * (assessed.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
+    let summarize = |(at, repeats): (usize, &Vec<CaseMetrics>)| {
+        Some((at, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?))
+    };
+    let mut losses: Vec<(usize, (f64, f64))> = assessed.shuffled.iter().enumerate().filter_map(summarize).collect();
     losses.sort_by(|a, b| b.1.0.total_cmp(&a.1.0));
     let importance = losses
         .iter()
@@ -93,14 +94,17 @@ async fn explain(
         })
         .collect();
 
-    let mut shown = named(job, schema)?;
-    if shown.is_empty() {
-        shown = losses.iter().map(|(at, _)| *at).take(SHOWN).collect();
+    let mut curve_features = resolve_dependence_features(job, schema)?;
+    if curve_features.is_empty() {
+        curve_features = losses.iter().map(|(at, _)| *at).take(DEFAULT_DEPENDENCE_FEATURES).collect();
     }
-    let classes = (task == Task::Multiclass).then(|| schema.classes.clone());
-    let (model, outputs, schema) = (subject.model.open(schema), subject.model.outputs(schema), schema.clone());
-    let curves = move || shown.into_iter().filter_map(|at| dependence(&*model, outputs, &schema, &drawn, at)).collect();
-    let curves: Vec<Dependence> =
-        tokio::task::spawn_blocking(curves).await.map_err(|e| Fault::internal(format!("compute partial dependence: {e}")))?;
+    let classes = (task == PredictionTask::Multiclass).then(|| schema.classes.clone());
+    let (model, outputs, schema) = (subject.model.create_scorer(schema), subject.model.output_count(schema), schema.clone());
+    let curves = move || {
+        curve_features.into_iter().filter_map(|at| partial_dependence(&*model, outputs, &schema, &background, at)).collect()
+    };
+    let curves: Vec<PartialDependence> = tokio::task::spawn_blocking(curves)
+        .await
+        .map_err(|e| ExecutionError::internal(format!("compute partial dependence: {e}")))?;
     Ok(ModelExplanation { segment, metric: metric.name.to_owned(), importance, classes, dependence: curves })
 }

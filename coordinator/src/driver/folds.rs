@@ -7,24 +7,24 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::pipeline::Pipeline;
-use sheaf_job::{FOLDS, Job, Split, Train, written_time};
+use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
 use sheaf_learn::metrics::intervals::mean_and_deviation;
-use sheaf_learn::shard::Segment;
+use sheaf_learn::shard::DataSplit;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
 use sheaf_records::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 
-use super::Driver;
-use super::held_out::{HeldOut, Tested};
-use super::lane::{AT_ONCE, Lane};
-use super::measuring::Rows;
-use crate::account::Account;
+use super::JobDriver;
+use super::evaluation_requests::EvaluationData;
+use super::held_out::{HoldoutEvaluator, HoldoutResult};
+use super::lane::{MAX_CONCURRENT_LANES, StageLane};
+use crate::stage_timings::StageTimings;
 use crate::validate::task_of;
 
 /// The results of cross-validation. Each list has one element per fold.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Folds {
+pub struct FoldResults {
     rows: Vec<u64>,
     /// The number of training rounds or steps.
     iterations: Vec<u32>,
@@ -40,12 +40,12 @@ pub struct Folds {
     pub models: Vec<String>,
 }
 
-impl Folds {
+impl FoldResults {
     /// Collects the results of a job's first `results.len()` folds.
-    pub fn of(job: &Job, tested: Vec<Tested>) -> Self {
-        let from = (0..tested.len() as u32).filter_map(|fold| begins(job, fold)).collect();
+    pub fn from_results(job: &Job, results: Vec<HoldoutResult>) -> Self {
+        let from = (0..results.len() as u32).filter_map(|fold| fold_start_time(job, fold)).collect();
         let mut out = Self { from, ..Self::default() };
-        for (fold, Tested { iterations, measured, model, .. }) in tested.into_iter().enumerate() {
+        for (fold, HoldoutResult { iterations, measured, model, .. }) in results.into_iter().enumerate() {
             out.iterations.push(iterations);
             out.rows.push(measured.rows);
             out.models.extend(model);
@@ -64,8 +64,8 @@ impl Folds {
     }
 
     /// Returns the split name used in results and thresholds. A single fold is the validation split of a search.
-    pub fn segment(&self) -> &'static str {
-        if self.rows.len() == 1 { Segment::Validation.name() } else { FOLDS }
+    pub fn split_name(&self) -> &'static str {
+        if self.rows.len() == 1 { DataSplit::Validation.name() } else { FOLDS }
     }
 
     /// Returns the mean of a metric over the folds, or `None` if it is undefined in any fold.
@@ -90,7 +90,7 @@ impl Folds {
 
     /// Returns the mean number of rounds. If the folds used early stopping, the final model is trained for this many
     /// rounds.
-    pub fn rounds(&self) -> u64 {
+    pub fn mean_rounds(&self) -> u64 {
         let sum: u64 = self.iterations.iter().map(|n| u64::from(*n)).sum();
         let folds = self.iterations.len().max(1) as u64;
         ((sum + folds / 2) / folds).max(1)
@@ -118,64 +118,66 @@ fn deviation(values: &[Option<f64>]) -> Option<f64> {
 }
 
 /// Cross-validates the learner, if the job has folds.
-pub async fn validate(
-    driver: &mut Driver,
+pub async fn cross_validate(
+    driver: &mut JobDriver,
     job: &Job,
-    train: &Train,
-    rows: &Rows<'_>,
-    pipeline: &Pipeline,
-) -> Result<Option<Folds>, Fault> {
+    train: &TrainSpec,
+    rows: &EvaluationData<'_>,
+    pipeline: &FeaturePipeline,
+) -> Result<Option<FoldResults>, ExecutionError> {
     let Some(folds) = job.folds() else { return Ok(None) };
-    if let Some(folds) = driver.enter("cross-validate", &format!("{folds} folds")).await? {
+    if let Some(folds) = driver.enter_phase("cross-validate", &format!("{folds} folds")).await? {
         return Ok(Some(folds));
     }
-    let tests: Vec<_> = (0..folds).map(|fold| test(driver, job, train, rows, pipeline, fold)).collect();
-    let tested: Vec<(Tested, Account)> = futures::stream::iter(tests).buffered(AT_ONCE).try_collect().await?;
-    let mut account = Account::default();
+    let tests: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, rows, pipeline, fold)).collect();
+    let tested: Vec<(HoldoutResult, StageTimings)> =
+        futures::stream::iter(tests).buffered(MAX_CONCURRENT_LANES).try_collect().await?;
+    let mut timings = StageTimings::default();
     let mut warnings: BTreeMap<&String, usize> = BTreeMap::new();
-    for (test, own) in &tested {
-        account.add(own);
+    for (test, fold_timings) in &tested {
+        timings.add(fold_timings);
         test.warnings.iter().for_each(|warning| *warnings.entry(warning).or_default() += 1);
     }
     for (warning, times) in warnings {
         driver.warn(format!("in {times} of {folds} folds: {warning}"));
     }
-    driver.book(account);
-    let folds = Folds::of(job, tested.into_iter().map(|(test, _)| test).collect());
-    driver.finish(&folds).await?;
+    driver.record_lane_timings(timings);
+    let folds = FoldResults::from_results(job, tested.into_iter().map(|(test, _)| test).collect());
+    driver.finish_phase(&folds).await?;
     Ok(Some(folds))
 }
 
 /// Returns the start time of a fold in a time-based split.
-fn begins(job: &Job, fold: u32) -> Option<String> {
-    let Some(Split::Time(split)) = &job.split else { return None };
-    Some(written_time(split.round_up(split.past(fold)?.bounds?.validation[0])))
+fn fold_start_time(job: &Job, fold: u32) -> Option<String> {
+    let Some(SplitSpec::Time(split)) = &job.split else { return None };
+    Some(format_time(split.round_up(split.backtest_fold(fold)?.bounds?.validation[0])))
 }
 
-async fn test(
-    driver: &Driver,
+async fn evaluate_fold(
+    driver: &JobDriver,
     job: &Job,
-    train: &Train,
-    rows: &Rows<'_>,
-    pipeline: &Pipeline,
+    train: &TrainSpec,
+    rows: &EvaluationData<'_>,
+    pipeline: &FeaturePipeline,
     fold: u32,
-) -> Result<(Tested, Account), Fault> {
-    let (of, held_out) = (job.folds().unwrap_or_default(), HeldOut::new(job, fold));
-    let mut lane = Lane::new(driver, rows.dataset, driver.stage + fold, of);
-    let (name, metrics) = (format!("fold {} of {of}", fold + 1), job.evaluate.metric_names(task_of(train)));
-    let pipeline = held_out.features(&mut lane, rows, pipeline.target.as_ref()).await.map_err(|fault| fault.context(&name))?;
-    let tested = held_out.test(&mut lane, rows, &pipeline, std::slice::from_ref(train), &metrics).await;
+) -> Result<(HoldoutResult, StageTimings), ExecutionError> {
+    let (fold_count, held_out) = (job.folds().unwrap_or_default(), HoldoutEvaluator::new(job, fold));
+    let mut lane = StageLane::new(driver, rows.dataset, driver.stage + fold, fold_count);
+    let (name, metrics) = (format!("fold {} of {fold_count}", fold + 1), job.evaluate.metric_names(task_of(train)));
+    let pipeline =
+        held_out.fit_features(&mut lane, rows, pipeline.target.as_ref()).await.map_err(|fault| fault.context(&name))?;
+    let tested = held_out.train_and_evaluate(&mut lane, rows, &pipeline, std::slice::from_ref(train), &metrics).await;
     let tested = tested.map_err(|fault| fault.context(&name))?.swap_remove(0);
     let value = |name: &String| Some(format!("{name} {:.5}", tested.measured.value(name)?));
     let values: Vec<String> = metrics.iter().filter_map(value).take(3).collect();
-    let from = begins(job, fold).map(|from| format!(", from {from}")).unwrap_or_default();
-    driver.show(Watch::Note(v1::Note { text: format!("{name}{from}: {}", values.join(", ")) }));
-    Ok((tested, lane.account))
+    let from = fold_start_time(job, fold).map(|from| format!(", from {from}")).unwrap_or_default();
+    driver.emit(Watch::Note(v1::Note { text: format!("{name}{from}: {}", values.join(", ")) }));
+    Ok((tested, lane.timings))
 }
 
 /// Adds the cross-validation results to the job result.
-pub fn tell(folds: &Folds, result: &mut JobResult) {
-    let segment = folds.segment();
+pub fn add_to_result(folds: &FoldResults, result: &mut JobResult) {
+    let segment = folds.split_name();
     result.metrics.get_or_insert_default().insert(segment.to_owned(), folds.means());
     result.rows.get_or_insert_default().insert(segment.to_owned(), folds.rows());
     if !folds.undefined().is_empty() {
@@ -194,8 +196,8 @@ mod tests {
 
     use super::*;
 
-    fn tested(iterations: u32, auc: Option<f64>) -> Tested {
-        let mut tested = Tested { iterations, ..Tested::default() };
+    fn fold_result(iterations: u32, auc: Option<f64>) -> HoldoutResult {
+        let mut tested = HoldoutResult { iterations, ..HoldoutResult::default() };
         tested.measured.rows = 10;
         tested.measured.metrics.insert("auc".to_owned(), auc);
         tested.measured.undefined.extend(auc.is_none().then(|| ("auc".to_owned(), "no positive rows".to_owned())));
@@ -203,17 +205,20 @@ mod tests {
     }
 
     #[test]
-    fn folds_have_a_mean_if_each_has_a_value() {
-        let folds = Folds::of(&Job::named("x"), vec![tested(10, Some(0.5)), tested(13, Some(0.75)), tested(12, Some(1.0))]);
-        assert_eq!((folds.mean("auc"), folds.mean("f1"), folds.rows(), folds.rounds()), (Some(0.75), None, 30, 12));
+    fn mean_is_defined_only_if_every_fold_has_a_value() {
+        let folds = FoldResults::from_results(
+            &Job::named("x"),
+            vec![fold_result(10, Some(0.5)), fold_result(13, Some(0.75)), fold_result(12, Some(1.0))],
+        );
+        assert_eq!((folds.mean("auc"), folds.mean("f1"), folds.rows(), folds.mean_rounds()), (Some(0.75), None, 30, 12));
         let mut result = JobResult { undefined: NullableField::Null, ..JobResult::default() };
-        tell(&folds, &mut result);
+        add_to_result(&folds, &mut result);
         assert_eq!(json!(result)["metrics"]["folds"], json!({"auc": 0.75}));
         assert_eq!(json!(result)["folds"]["metrics"]["auc"]["std"], json!((0.125_f64 / 3.0).sqrt()));
         assert_eq!(json!(result)["undefined"], Value::Null);
-        let broken = Folds::of(&Job::named("x"), vec![tested(1, Some(0.5)), tested(2, None)]);
-        assert_eq!((broken.mean("auc"), broken.rounds()), (None, 2));
-        tell(&broken, &mut result);
+        let incomplete = FoldResults::from_results(&Job::named("x"), vec![fold_result(1, Some(0.5)), fold_result(2, None)]);
+        assert_eq!((incomplete.mean("auc"), incomplete.mean_rounds()), (None, 2));
+        add_to_result(&incomplete, &mut result);
         assert_eq!(json!(result)["undefined"]["folds"]["auc"], "fold 2: no positive rows");
         assert_eq!(json!(result)["folds"]["metrics"]["auc"]["values"], json!([0.5, null]));
     }

@@ -3,141 +3,174 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sheaf_dataflow::pipeline::{Fitting, Pipeline};
+use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
 use sheaf_dataflow::target::TargetSpec;
-use sheaf_dataflow::view::View;
-use sheaf_job::{Job, Split, Train};
-use sheaf_learn::algorithms::glm::path;
-use sheaf_learn::decision::decided;
-use sheaf_learn::metrics::Metric;
-use sheaf_learn::metrics::assess::{Assessed, Measured};
-use sheaf_learn::model::{Fitted, Model, Task};
-use sheaf_learn::shard::Segment;
-use sheaf_learn::trees::outlook;
-use sheaf_records::fault::Fault;
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_job::{Job, SplitSpec, TrainSpec};
+use sheaf_learn::algorithms::glm::regularization_path;
+use sheaf_learn::decision::with_calibration_and_threshold;
+use sheaf_learn::metrics::MetricDefinition;
+use sheaf_learn::metrics::assess::{AssessmentResult, CaseMetrics};
+use sheaf_learn::model::{FitResult, Model, PredictionTask};
+use sheaf_learn::shard::DataSplit;
+use sheaf_learn::trees::trial_pruning;
+use sheaf_records::error::ExecutionError;
 
-use super::lane::Lane;
-use super::measuring::{Rows, Subject, request};
-use super::{decide, run};
+use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
+use super::lane::StageLane;
+use super::{calibration, run};
 
 /// The result of training one model and evaluating it on held-out rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Tested {
+pub struct HoldoutResult {
     pub iterations: u32,
     /// Whether training was pruned because the trial could not beat the best one so far.
     #[serde(default)]
     pub gave_up: bool,
-    pub measured: Measured,
+    pub measured: CaseMetrics,
     pub warnings: Vec<String>,
     /// The hash of the stored pipeline and model, if a threshold or calibration will be fitted from them.
     pub model: Option<String>,
 }
 
 /// A job with one fold held out. Without folds, the validation split is held out.
-pub struct HeldOut {
+pub struct HoldoutEvaluator {
     job: Job,
     fold: Option<u32>,
 }
 
-impl HeldOut {
+impl HoldoutEvaluator {
     pub fn new(job: &Job, fold: u32) -> Self {
         match (&job.split, job.folds()) {
             // In a time-based split, a fold is the same job with its split moved to an earlier date.
-            (Some(Split::Time(split)), Some(_)) => {
-                Self { job: Job { split: split.past(fold).map(Split::Time), ..job.clone() }, fold: None }
+            (Some(SplitSpec::Time(split)), Some(_)) => {
+                Self { job: Job { split: split.backtest_fold(fold).map(SplitSpec::Time), ..job.clone() }, fold: None }
             }
             (_, folds) => Self { job: job.clone(), fold: folds.map(|_| fold) },
         }
     }
 
-    pub fn view(&self, pipeline: &Pipeline) -> View {
-        View { held_out: self.fold, ..View::features(&self.job, pipeline) }
+    pub fn view(&self, pipeline: &FeaturePipeline) -> EncodingSpec {
+        EncodingSpec { held_out: self.fold, ..EncodingSpec::features(&self.job, pipeline) }
     }
 
     /// Fits the features without the held-out rows. `target` is the target specification that was fitted on all rows.
-    pub async fn features(&self, lane: &mut Lane<'_>, rows: &Rows<'_>, target: Option<&TargetSpec>) -> Result<Pipeline, Fault> {
-        let mut fitting =
-            Fitting::new(&self.job, &rows.planned.schema).map_err(Fault::job)?.without_fold(self.fold, target.cloned());
+    pub async fn fit_features(
+        &self,
+        lane: &mut StageLane<'_>,
+        rows: &EvaluationData<'_>,
+        target: Option<&TargetSpec>,
+    ) -> Result<FeaturePipeline, ExecutionError> {
+        let mut fitting = PipelineFitter::new(&self.job, &rows.planned.schema)
+            .map_err(ExecutionError::job)?
+            .holding_out_fold(self.fold, target.cloned());
         while let Some(request) = fitting.request()? {
-            fitting.supply(lane.ask(request).await?)?;
+            fitting.supply(lane.compute(request).await?)?;
         }
         Ok(fitting.pipeline())
     }
 
     /// Trains and evaluates one learner, or several learners of one regularization path in shared passes.
-    pub async fn test(
+    pub async fn train_and_evaluate(
         &self,
-        lane: &mut Lane<'_>,
-        rows: &Rows<'_>,
-        pipeline: &Pipeline,
-        learners: &[Train],
+        lane: &mut StageLane<'_>,
+        rows: &EvaluationData<'_>,
+        pipeline: &FeaturePipeline,
+        learners: &[TrainSpec],
         metrics: &[String],
-    ) -> Result<Vec<Tested>, Fault> {
+    ) -> Result<Vec<HoldoutResult>, ExecutionError> {
         let scoring = pipeline.clone().for_scoring();
         let mut out = Vec::new();
-        for learners in learners.chunks(path::most_together(&pipeline.schema)) {
+        for learners in learners.chunks(regularization_path::max_models_per_pass(&pipeline.schema)) {
             let fitted = self.train(lane, pipeline, learners).await?;
-            for fitted in fitted.chunks(if rows.own.reads_scores() { 1 } else { learners.len() }) {
+            for fitted in fitted.chunks(if rows.custom_metrics.reads_scores() { 1 } else { learners.len() }) {
                 let models = fitted.iter().map(|fitted| fitted.model.clone()).collect();
-                for (fitted, measured) in fitted.iter().zip(self.measure(lane, rows, &scoring, models, metrics).await?) {
+                for (fitted, measured) in fitted.iter().zip(self.evaluate(lane, rows, &scoring, models, metrics).await?) {
                     let documents = &lane.driver.context.documents;
-                    let model =
-                        if self.job.evaluate.chooses() { Some(documents.put(&(&scoring, &fitted.model)).await?) } else { None };
-                    let may_prune =
-                        [outlook::NAME, outlook::OLDER_NAME].iter().any(|name| learners[0].params.contains_key(*name));
+                    let model = if self.job.evaluate.needs_holdout() {
+                        Some(documents.put(&(&scoring, &fitted.model)).await?)
+                    } else {
+                        None
+                    };
+                    let may_prune = [trial_pruning::NAME, trial_pruning::OLDER_NAME]
+                        .iter()
+                        .any(|name| learners[0].params.contains_key(*name));
                     let gave_up = !fitted.converged && may_prune;
                     let mut warnings = fitted.warnings.clone();
                     if measured.rows == 0 {
                         warnings
                             .push("no rows are held out, so the metrics are undefined; use fewer folds or more rows".to_owned());
                     }
-                    out.push(Tested { iterations: fitted.iterations, gave_up, measured, warnings, model });
+                    out.push(HoldoutResult { iterations: fitted.iterations, gave_up, measured, warnings, model });
                 }
             }
         }
         Ok(out)
     }
 
-    async fn train(&self, lane: &mut Lane<'_>, pipeline: &Pipeline, learners: &[Train]) -> Result<Vec<Fitted>, Fault> {
-        let each: Vec<_> = learners.iter().map(|train| run::seeded(&self.job, train)).collect();
+    async fn train(
+        &self,
+        lane: &mut StageLane<'_>,
+        pipeline: &FeaturePipeline,
+        learners: &[TrainSpec],
+    ) -> Result<Vec<FitResult>, ExecutionError> {
+        let param_sets: Vec<_> = learners.iter().map(|train| run::params_with_seed(&self.job, train)).collect();
         let (algorithm, view) = (&learners[0].algorithm, self.view(pipeline).for_training(&self.job));
-        let fitted: Vec<Fitted> = match &each[..] {
-            [params] => vec![lane.train(request("train", algorithm, view, json!(params))).await?],
-            _ => lane.train(request("train", path::NAME, view, json!({"algorithm": algorithm, "each": each}))).await?,
+        let fitted: Vec<FitResult> = match &param_sets[..] {
+            [params] => vec![lane.train(build_fit_request("train", algorithm, view, json!(params))).await?],
+            _ => {
+                lane.train(build_fit_request(
+                    "train",
+                    regularization_path::NAME,
+                    view,
+                    json!({"algorithm": algorithm, "each": param_sets}),
+                ))
+                .await?
+            }
         };
         let transform = self.job.columns.target_transform;
-        Ok(fitted.into_iter().map(|fitted| Fitted { model: fitted.model.with_target_transform(transform), ..fitted }).collect())
+        Ok(fitted
+            .into_iter()
+            .map(|fitted| FitResult { model: fitted.model.with_target_transform(transform), ..fitted })
+            .collect())
     }
 
     /// Evaluates each model at the decision threshold that the job would choose for it on these rows.
     ///
     /// A fixed threshold of 0.5 would make a good model of a rare class predict no positives.
-    async fn measure(
+    async fn evaluate(
         &self,
-        lane: &mut Lane<'_>,
-        rows: &Rows<'_>,
-        pipeline: &Pipeline,
+        lane: &mut StageLane<'_>,
+        rows: &EvaluationData<'_>,
+        pipeline: &FeaturePipeline,
         mut models: Vec<Model>,
         metrics: &[String],
-    ) -> Result<Vec<Measured>, Fault> {
+    ) -> Result<Vec<CaseMetrics>, ExecutionError> {
         let (view, evaluate) = (&self.view(pipeline), &self.job.evaluate);
-        let decides = |name: &&String| Metric::parse(Task::Binary, name).is_ok_and(|metric| metric.of_decisions().is_some());
-        let by_threshold: Vec<&String> = metrics.iter().filter(decides).chain(evaluate.own.keys()).collect();
-        let mut refusals = Vec::new();
+        let needs_threshold = |name: &&String| {
+            MetricDefinition::parse(PredictionTask::Binary, name).is_ok_and(|metric| metric.confusion_fn().is_some())
+        };
+        let by_threshold: Vec<&String> = metrics.iter().filter(needs_threshold).chain(evaluate.own.keys()).collect();
+        let mut threshold_errors = Vec::new();
         if let Some(rule) = evaluate.threshold.as_ref().filter(|_| !by_threshold.is_empty()) {
             for (at, model) in models.iter_mut().enumerate() {
-                match decide::threshold(lane, rule, &rows.own, &[Subject { view, pipeline, model }]).await? {
-                    Ok(chosen) => *model = decided(model, None, chosen.threshold),
-                    Err(why) => refusals.push((at, why.to_string())),
+                match calibration::choose_threshold(lane, rule, &rows.custom_metrics, &[EvaluatedModel { view, pipeline, model }])
+                    .await?
+                {
+                    Ok(chosen) => *model = with_calibration_and_threshold(model, None, chosen.threshold),
+                    Err(why) => threshold_errors.push((at, why.to_string())),
                 }
             }
         }
-        let mut question =
-            Subject { view, pipeline, model: &models[0] }.question(Segment::Validation, metrics.to_vec(), &rows.own);
-        question.asked.models = models;
-        let Assessed { models: mut measured, .. } = lane.ask(question.request()).await?;
+        let mut assessment = EvaluatedModel { view, pipeline, model: &models[0] }.assessment_request(
+            DataSplit::Validation,
+            metrics.to_vec(),
+            &rows.custom_metrics,
+        );
+        assessment.assessment.models = models;
+        let AssessmentResult { models: mut measured, .. } = lane.compute(assessment.into_fit_request()).await?;
         // If no threshold could be chosen for a model, its threshold-dependent metrics are undefined.
-        for (at, why) in refusals {
+        for (at, why) in threshold_errors {
             measured[at].metrics.extend(by_threshold.iter().map(|name| ((*name).clone(), None)));
             measured[at].undefined.extend(by_threshold.iter().map(|name| ((*name).clone(), why.clone())));
         }

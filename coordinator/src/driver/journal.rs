@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 use sheaf_cluster::durable::PhaseRecord;
 use sheaf_cluster::id::Millis;
 
-use crate::account::Account;
+use crate::stage_timings::StageTimings;
 
 /// The stored document of a finished phase.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Journalled<T> {
+pub struct JournaledPhase<T> {
     /// The result of the phase.
     pub value: T,
     /// The warnings that the phase produced.
     pub warnings: Vec<String>,
     /// The timings of its stages.
-    pub accounts: Vec<(String, Account)>,
+    pub accounts: Vec<(String, StageTimings)>,
     /// The duration of the phase.
     pub seconds: f64,
 }
 
 /// The phases that a previous leader logged, by phase number.
 #[derive(Debug, Default)]
-pub struct Journal {
+pub struct PhaseJournal {
     phases: BTreeMap<u32, PhaseRecord>,
 }
 
-impl Journal {
+impl PhaseJournal {
     /// Creates a journal from a job's phase records.
     pub fn new(phases: BTreeMap<u32, PhaseRecord>) -> Self {
         Self { phases }
@@ -47,12 +47,12 @@ impl Journal {
     }
 
     /// Returns the start time of a phase that was entered but has not finished.
-    pub fn entered(&self, phase: u32) -> Option<Millis> {
+    pub fn entered_at(&self, phase: u32) -> Option<Millis> {
         self.phases.get(&phase).filter(|record| record.finished.is_none()).map(|record| record.entered)
     }
 
     /// Returns the number of finished phases.
-    pub fn finished(&self) -> usize {
+    pub fn count_finished(&self) -> usize {
         self.phases.values().filter(|record| record.finished.is_some()).count()
     }
 }

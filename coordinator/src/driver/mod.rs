@@ -2,35 +2,35 @@
 //!
 //! The result of each phase is journaled, so that a new leader resumes after the last finished phase.
 
-pub mod account;
+mod calibration;
 pub mod checkpoint;
 mod checks;
-mod decide;
-mod ending;
-mod existing;
+mod completion;
+mod evaluation_requests;
+mod existing_model;
 mod explain;
-mod folder;
 mod folds;
 mod held_out;
 mod journal;
 mod lane;
-mod leaks;
-mod limits;
-mod measuring;
+mod leakage;
+mod model_analysis;
 mod monitor;
 mod phases;
 mod predict;
 mod profile;
 mod promote;
 mod run;
-mod scrutiny;
 mod split;
-mod stages;
+mod thresholds;
+pub mod timing_report;
 mod tune;
+mod write_output;
+mod write_section;
 
-pub use ending::sweep;
-pub use existing::evaluated;
-pub use folder::chunks;
+pub use completion::clean_up_ended_jobs;
+pub use existing_model::evaluation_view;
+pub use write_output::file_boundaries;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -40,29 +40,29 @@ use std::time::Instant;
 use futures::FutureExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sheaf_cluster::Event;
-use sheaf_cluster::durable::{CheckpointRecord, Entry};
-use sheaf_cluster::id::{JobId, Stage};
+use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster::durable::{CheckpointRecord, ClusterLogEntry};
+use sheaf_cluster::id::{JobId, StageId};
 use sheaf_cluster::stage::StagePlan;
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::gc_roots::{RUNNING_FILE, RunningMarker};
+use sheaf_records::job_request::{JobRequest, ModelId};
 use sheaf_records::job_result::JobResult;
-use sheaf_records::needs::{RUNNING, Running};
-use sheaf_records::order::{ModelId, Order};
-use sheaf_records::work::{Work, WorkWriter};
+use sheaf_records::stage_spec::{StageSpecWriter, StageSpecification};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, error_span, info, warn};
 
-use crate::account::Account;
-use crate::context::{Context, Spec, now};
+use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
 use crate::crash;
-use crate::event_loop::{DriverOrder, Ended, Input, Opening, Stop};
-use crate::host::{Host, Resume};
+use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
+use crate::stage_aggregator::{ResumePoint, StageAggregator};
+use crate::stage_timings::StageTimings;
 
-use self::checkpoint::{Due, Keeper, Position};
-use self::folder::StagedOutput;
-use self::journal::{Journal, Journalled};
+use self::checkpoint::{CheckpointSchedule, CheckpointWriter, StagePosition};
+use self::journal::{JournaledPhase, PhaseJournal};
+use self::write_output::StagedOutput;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
@@ -70,54 +70,54 @@ const STAGES_PER_PHASE: u32 = 10_000;
 /// Starts and stops drivers as the event loop commands, until the event loop ends.
 ///
 /// Dropping this future aborts all drivers. Their jobs resume from the log at the next start.
-pub async fn supervise(context: Context, mut orders: mpsc::UnboundedReceiver<DriverOrder>) {
+pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::UnboundedReceiver<DriverCommand>) {
     let mut drivers = JoinSet::new();
-    let mut stops: BTreeMap<JobId, oneshot::Sender<Stop>> = BTreeMap::new();
+    let mut stops: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
     loop {
-        let order = tokio::select! {
-            order = orders.recv() => order,
+        let command = tokio::select! {
+            command = commands.recv() => command,
             Some(_) = drivers.join_next() => continue,
         };
-        match order {
+        match command {
             None => return,
-            Some(DriverOrder::Start(job)) => {
+            Some(DriverCommand::Start(job)) => {
                 let (stop, stopped) = oneshot::channel();
                 stops.insert(job.clone(), stop);
                 let span = error_span!("job", %job, phase = tracing::field::Empty);
-                drivers.spawn(drive(context.clone(), job, stopped).instrument(span).boxed());
+                drivers.spawn(drive_job(context.clone(), job, stopped).instrument(span).boxed());
             }
-            Some(DriverOrder::Stop(job, why)) => match stops.remove(&job) {
+            Some(DriverCommand::Stop(job, why)) => match stops.remove(&job) {
                 // A driver that has just finished no longer receives the signal, which is harmless.
                 Some(stop) => drop(stop.send(why)),
-                None => ending::end(&context, &job, Err(why)).await,
+                None => completion::complete_job(&context, &job, Err(why)).await,
             },
         }
     }
 }
 
-async fn drive(context: Context, job: JobId, stopped: oneshot::Receiver<Stop>) {
+async fn drive_job(context: CoordinatorContext, job: JobId, stopped: oneshot::Receiver<DriverStopReason>) {
     let staged = StagedOutput::default();
     let result = tokio::select! {
-        result = AssertUnwindSafe(Driver::run(context.clone(), job.clone(), staged.clone())).catch_unwind() => {
-            result.unwrap_or_else(|_| Err(Fault::internal("the job's driver panicked"))).map_err(Stop::Fail)
+        result = AssertUnwindSafe(JobDriver::run(context.clone(), job.clone(), staged.clone())).catch_unwind() => {
+            result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
         }
         Ok(why) = stopped => Err(why),
     };
     staged.discard().await;
-    ending::end(&context, &job, result).await;
+    completion::complete_job(&context, &job, result).await;
 }
 
 /// The output of a driver that completed its phases.
-pub struct Finish {
+pub struct DriverOutput {
     /// The JSON result of the job.
     pub result: JobResult,
     /// The message of a violated threshold or failed check. If present, the job fails but still has a result.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
 }
 
 /// The rows that a driver is working on. A job may plan and prepare several datasets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum DatasetRole {
     /// The job's own rows.
     Job,
     /// The rows of another table that a group of checks reads, identified by the group number.
@@ -129,35 +129,35 @@ enum Part {
 }
 
 /// The state of one running job.
-struct Driver {
-    context: Context,
+struct JobDriver {
+    context: CoordinatorContext,
     job: JobId,
     now_ns: i64,
     /// The fingerprint of the data that the request was validated against.
-    data: String,
+    data_fingerprint: String,
     /// The fingerprint of the rows that the `predict` section scores.
-    scored: Option<String>,
+    scoring_fingerprint: Option<String>,
     /// The model that training continues from.
-    earlier: Option<ModelId>,
+    warm_start_model: Option<ModelId>,
     /// The trigger that submitted the job, and the reason why it fired.
     cause: Option<String>,
     /// The rows that the driver is currently working on.
-    part: Part,
+    dataset_role: DatasetRole,
     /// The phases that a previous leader logged.
-    journal: Journal,
+    journal: PhaseJournal,
     /// The latest checkpoints written by a previous leader, by stage number.
     checkpoints: BTreeMap<u32, CheckpointRecord>,
     phase: u32,
     stage: u32,
     open_phase: Option<OpenPhase>,
     /// The duration of each finished phase, in seconds.
-    seconds: Vec<(String, f64)>,
+    phase_seconds: Vec<(String, f64)>,
     /// The stage timings, each with the name of its phase.
-    accounts: Vec<(String, Account)>,
+    timings: Vec<(String, StageTimings)>,
     warnings: Vec<String>,
     /// The output that workers are writing.
     staged: StagedOutput,
-    work_writer: WorkWriter,
+    work_writer: StageSpecWriter,
 }
 
 /// The phase that is currently running.
@@ -167,8 +167,8 @@ struct OpenPhase {
     /// The seconds that elapsed between a previous leader entering the phase and `began`.
     before_s: f64,
     /// The numbers of warnings and stage timings that existed before the phase started.
-    warnings: usize,
-    accounts: usize,
+    first_warning: usize,
+    first_timing: usize,
 }
 
 impl OpenPhase {
@@ -177,59 +177,63 @@ impl OpenPhase {
     }
 }
 
-impl Driver {
-    async fn run(context: Context, job: JobId, staged: StagedOutput) -> Result<Finish, Fault> {
-        let wanted = job.clone();
-        let record = context.read(move |jobs| jobs.0.jobs.get(&wanted).cloned()).await?;
-        let record = record.ok_or_else(|| Fault::internal(format!("job {job} not found in the log")))?;
-        let spec: Spec = context.documents.get(&record.spec).await?;
-        context.registry.shelf().create(&format!("jobs/{job}/{RUNNING}"), &Running { durable: context.is_durable }).await?;
-        context.propose(Entry::JobStarted { job: job.clone(), now: now() }).await?;
-        let mut driver = Driver {
+impl JobDriver {
+    async fn run(context: CoordinatorContext, job: JobId, staged: StagedOutput) -> Result<DriverOutput, ExecutionError> {
+        let job_id = job.clone();
+        let record = context.read(move |jobs| jobs.0.jobs.get(&job_id).cloned()).await?;
+        let record = record.ok_or_else(|| ExecutionError::internal(format!("job {job} not found in the log")))?;
+        let spec: AcceptedJobSpec = context.documents.get(&record.spec).await?;
+        context
+            .registry
+            .json_store()
+            .create(&format!("jobs/{job}/{RUNNING_FILE}"), &RunningMarker { durable: context.is_durable })
+            .await?;
+        context.propose(ClusterLogEntry::JobStarted { job: job.clone(), now: now() }).await?;
+        let mut driver = JobDriver {
             context,
             job,
             now_ns: spec.now_ns,
-            data: spec.data,
-            scored: spec.scored,
-            earlier: spec.earlier,
+            data_fingerprint: spec.data,
+            scoring_fingerprint: spec.scored,
+            warm_start_model: spec.earlier,
             cause: spec.cause,
-            part: Part::Job,
-            journal: Journal::new(record.phases),
+            dataset_role: DatasetRole::Job,
+            journal: PhaseJournal::new(record.phases),
             checkpoints: record.checkpoints,
             phase: 0,
             stage: 0,
             open_phase: None,
-            seconds: Vec::new(),
-            accounts: Vec::new(),
+            phase_seconds: Vec::new(),
+            timings: Vec::new(),
             warnings: Vec::new(),
             staged,
-            work_writer: WorkWriter::default(),
+            work_writer: StageSpecWriter::default(),
         };
         if record.started.is_some() {
-            let finished = driver.journal.finished();
+            let finished = driver.journal.count_finished();
             driver.log("info", None, format!("the coordinator was restarted; resuming the job after {finished} finished phases"));
         }
         match (spec.order, spec.existing) {
-            (Order::Run { .. }, Some(existing)) => existing::run(&mut driver, &existing).await,
-            (Order::Run { job }, None) => run::run(&mut driver, &job).await,
-            (Order::Predict(order), _) => predict::run(&mut driver, &order).await,
+            (JobRequest::Run { .. }, Some(existing)) => existing_model::run(&mut driver, &existing).await,
+            (JobRequest::Run { job }, None) => run::run(&mut driver, &job).await,
+            (JobRequest::Predict(order), _) => predict::run(&mut driver, &order).await,
         }
     }
 
     /// Returns the directory for materialized shards, relative to the store root.
-    fn area(&self) -> String {
+    fn prepared_directory(&self) -> String {
         let area = format!("jobs/{}/prepared", self.job);
-        match self.part {
-            Part::Job => area,
-            Part::Check(number) => format!("{area}/checked-{number}"),
-            Part::Prediction => format!("{area}/scored"),
-            Part::Labels => format!("{area}/labelled"),
+        match self.dataset_role {
+            DatasetRole::Job => area,
+            DatasetRole::Check(number) => format!("{area}/checked-{number}"),
+            DatasetRole::Prediction => format!("{area}/scored"),
+            DatasetRole::Labels => format!("{area}/labelled"),
         }
     }
 
     /// Sends an event to the job's feed.
-    fn show(&self, event: Watch) {
-        self.context.feeds.of(&self.job).send(event);
+    fn emit(&self, event: Watch) {
+        self.context.feeds.for_job(&self.job).send(event);
     }
 
     /// Writes a line to the process log and to the job log.
@@ -239,73 +243,75 @@ impl Driver {
             "warn" => warn!(job = %self.job, phase, step, "{text}"),
             _ => info!(job = %self.job, phase, step, "{text}"),
         }
-        self.show(Watch::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
+        self.emit(Watch::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
     }
 
     /// Adds a warning to the result and sends it to watchers. Duplicates are ignored.
     fn warn(&mut self, text: impl Into<String>) {
         let text = text.into();
         if !self.warnings.contains(&text) {
-            self.show(Watch::Note(v1::Note { text: format!("warning: {text}") }));
+            self.emit(Watch::Note(v1::Note { text: format!("warning: {text}") }));
             self.warnings.push(text);
         }
     }
 
     /// Starts a phase. If a previous leader already finished it, returns its journaled result and moves on to the next
     /// phase.
-    async fn enter<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, Fault> {
-        let phase = match self.part {
-            Part::Prediction if phase != "score" => &format!("{phase} predictions"),
-            Part::Labels => &format!("{phase} labels"),
-            Part::Check(_) => &format!("{phase} for checks"),
+    async fn enter_phase<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, ExecutionError> {
+        let phase = match self.dataset_role {
+            DatasetRole::Prediction if phase != "score" => &format!("{phase} predictions"),
+            DatasetRole::Labels => &format!("{phase} labels"),
+            DatasetRole::Check(_) => &format!("{phase} for checks"),
             _ => phase,
         };
-        let before_s = self.journal.entered(self.phase).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
+        let before_s = self.journal.entered_at(self.phase).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
         let (name, began) = (phase.to_owned(), Instant::now());
-        let (warnings, accounts) = (self.warnings.len(), self.accounts.len());
-        self.open_phase = Some(OpenPhase { name, began, before_s, warnings, accounts });
+        let (warnings, accounts) = (self.warnings.len(), self.timings.len());
+        self.open_phase = Some(OpenPhase { name, began, before_s, first_warning: warnings, first_timing: accounts });
         tracing::Span::current().record("phase", phase);
         info!(detail, "phase started");
-        self.show(Watch::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
+        self.emit(Watch::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
         if let Some(document) = self.journal.document(self.phase) {
-            let Journalled { value, warnings, accounts, seconds } = self.context.documents.get(document).await?;
+            let JournaledPhase { value, warnings, accounts, seconds } = self.context.documents.get(document).await?;
             warnings.into_iter().for_each(|warning: String| self.warn(warning));
-            self.accounts.extend(accounts);
-            self.leave(seconds);
+            self.timings.extend(accounts);
+            self.leave_phase(seconds);
             return Ok(Some(value));
         }
-        let entry = Entry::PhaseEntered { job: self.job.clone(), phase: phase.to_owned(), number: self.phase, now: now() };
+        let entry =
+            ClusterLogEntry::PhaseEntered { job: self.job.clone(), phase: phase.to_owned(), number: self.phase, now: now() };
         self.context.propose(entry).await?;
         Ok(None)
     }
 
     /// Journals the result of the current phase, together with the warnings and timings that it produced.
-    async fn finish<T: Serialize>(&mut self, value: &T) -> Result<(), Fault> {
-        let open = self.open_phase.as_ref().ok_or_else(|| Fault::internal("a phase was finished that was not entered"))?;
+    async fn finish_phase<T: Serialize>(&mut self, value: &T) -> Result<(), ExecutionError> {
+        let open =
+            self.open_phase.as_ref().ok_or_else(|| ExecutionError::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
-        let (warnings, accounts) = (self.warnings[open.warnings..].to_vec(), self.accounts[open.accounts..].to_vec());
-        let document = self.context.documents.put(&Journalled { value, warnings, accounts, seconds }).await?;
-        let entry = Entry::PhaseFinished { job: self.job.clone(), number: self.phase, document, now: now() };
+        let (warnings, accounts) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
+        let document = self.context.documents.put(&JournaledPhase { value, warnings, accounts, seconds }).await?;
+        let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase, document, now: now() };
         self.context.propose(entry).await?;
         crash::point("after-journal");
-        self.leave(seconds);
+        self.leave_phase(seconds);
         Ok(())
     }
 
-    fn leave(&mut self, seconds: f64) {
+    fn leave_phase(&mut self, seconds: f64) {
         self.phase += 1;
         // Each phase has its own range of stage numbers, so that a resumed job assigns the same numbers.
         self.stage = self.phase * STAGES_PER_PHASE;
         if let Some(open) = self.open_phase.take() {
             info!(seconds, "phase finished");
-            self.show(Watch::PhaseFinished(v1::PhaseFinished { phase: open.name.clone(), seconds }));
-            self.seconds.push((open.name, seconds));
+            self.emit(Watch::PhaseFinished(v1::PhaseFinished { phase: open.name.clone(), seconds }));
+            self.phase_seconds.push((open.name, seconds));
         }
     }
 
     /// Loads the checkpoint of a stage and returns it with its log record. Without a usable checkpoint, the stage
     /// starts from the beginning.
-    async fn resume(&self, stage: &Stage) -> (Resume, Option<CheckpointRecord>) {
+    async fn load_checkpoint(&self, stage: &StageId) -> (ResumePoint, Option<CheckpointRecord>) {
         let Some(record) = self.checkpoints.get(&stage.number).cloned() else { return Default::default() };
         match checkpoint::load(&self.context, &self.job, &record).await {
             Ok(resume) => {
@@ -314,18 +320,27 @@ impl Driver {
             }
             Err(why) => {
                 let step = record.step;
-                self.log("warn", None, format!("the checkpoint before step {step} cannot be used, so training restarts from the beginning: {why}"));
-                (Resume::default(), None)
+                self.log(
+                    "warn",
+                    None,
+                    format!("the checkpoint before step {step} cannot be used, so training restarts from the beginning: {why}"),
+                );
+                (ResumePoint::default(), None)
             }
         }
     }
 
     /// Runs the next stage to completion and records its timings.
-    async fn stage(&mut self, plan: StagePlan, work: Work, checkpoints: bool) -> Result<Ended, Fault> {
+    async fn run_next_stage(
+        &mut self,
+        plan: StagePlan,
+        work: StageSpecification,
+        checkpoints: bool,
+    ) -> Result<FinishedStage, ExecutionError> {
         let number = self.stage;
         self.stage += 1;
         let ended = self.run_stage(number, plan, work, checkpoints, false).await?;
-        self.accounts.push((self.phase_name(), ended.account.clone()));
+        self.timings.push((self.phase_name(), ended.timings.clone()));
         Ok(ended)
     }
 
@@ -335,30 +350,37 @@ impl Driver {
 
     /// Runs the stage with the given number to completion. `is_concurrent` marks a stage that may overlap with others
     /// of its phase.
-    async fn run_stage(&self, number: u32, plan: StagePlan, work: Work, checkpoints: bool, beside: bool) -> Result<Ended, Fault> {
+    async fn run_stage(
+        &self,
+        number: u32,
+        plan: StagePlan,
+        work: StageSpecification,
+        checkpoints: bool,
+        is_concurrent: bool,
+    ) -> Result<FinishedStage, ExecutionError> {
         let phase = self.phase_name();
-        let stage = Stage { job: self.job.clone(), number };
-        let (resume, record) = if checkpoints { self.resume(&stage).await } else { Default::default() };
-        let due = checkpoints.then(|| Arc::new(Due::new(self.context.checkpoint_every)));
-        let keeper = Keeper::new(self.context.clone(), stage.clone(), due.clone(), record.as_ref());
+        let stage = StageId { job: self.job.clone(), number };
+        let (resume, record) = if checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
+        let schedule = checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_every)));
+        let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
-        let (position, positions) = watch::channel(Position { step, reports, snapshot: None });
+        let (position, positions) = watch::channel(StagePosition { step, reports, snapshot: None });
         let document = self.work_writer.put(&self.context.documents, &work).await?;
         let (reply, ended) = oneshot::channel();
-        let host = Host::start(stage.clone(), &work, plan.shards, resume, due, &self.context)?;
+        let host = StageAggregator::start(stage.clone(), &work, plan.shards, resume, schedule, &self.context)?;
         let position = checkpoints.then_some(position);
-        let opening = Opening {
+        let opening = StageLaunch {
             stage: stage.clone(),
             phase: phase.clone(),
-            beside,
-            plan: plan.of_phase(&phase),
-            work: document,
-            subject: Arc::new(work),
-            host,
+            is_concurrent,
+            plan: plan.with_phase(&phase),
+            spec_hash: document,
+            spec: Arc::new(work),
+            aggregator: host,
             position,
             reply,
         };
-        self.context.events.send(Input::OpenStage(Box::new(opening)));
+        self.context.events.send(LoopInput::OpenStage(Box::new(opening)));
         let _guard = CloseOnDrop { context: self.context.clone(), stage: stage.clone() };
         tokio::select! {
             ended = ended => match ended {
@@ -367,19 +389,19 @@ impl Driver {
                 // resumes after the restart.
                 Err(_) => std::future::pending().await,
             },
-            fault = keeper.keep(positions) => Err(fault),
+            fault = checkpoint_writer.run(positions) => Err(fault),
         }
     }
 }
 
 /// Closes a stage when its driver is stopped. Closing a stage that has already ended has no effect.
 struct CloseOnDrop {
-    context: Context,
-    stage: Stage,
+    context: CoordinatorContext,
+    stage: StageId,
 }
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.context.events.send(Input::Event(Event::StageClosed { stage: self.stage.clone() }));
+        self.context.events.send(LoopInput::Event(SchedulerEvent::StageClosed { stage: self.stage.clone() }));
     }
 }

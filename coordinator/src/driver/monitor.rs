@@ -2,100 +2,100 @@
 //! those that have labels.
 
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::plan::{Planned, plan};
-use sheaf_dataflow::rows::Rows;
+use sheaf_dataflow::output_rows::OutputRows;
+use sheaf_dataflow::plan::{DatasetPlan, plan};
 use sheaf_job::Job;
-use sheaf_learn::drift::Tally;
-use sheaf_records::artifact::Artifact;
-use sheaf_records::fault::Fault;
+use sheaf_learn::drift::DriftCounts;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ExistingModelJob;
 use sheaf_records::job_result::{JobResult, LimitResult, MetricValues, ResultState};
-use sheaf_records::observation::{LABELLED, Observation, Verdict};
-use sheaf_records::order::Existing;
-use sheaf_score::watcher::{self, Watcher};
+use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
+use sheaf_score::watcher::{self, DriftMonitor};
 
-use super::run::{self, Report};
-use super::{Driver, Finish, Part, evaluated, folder, limits, measuring, phases};
-use crate::validate::monitor::{labelled, watched};
+use super::run::{self, JobReportBuilder};
+use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, evaluation_view, phases, thresholds, write_output};
+use crate::validate::monitor::{labeled_job, open_monitor};
 
 /// Runs the phases of a monitoring job that follow its checks.
 pub async fn run(
-    driver: &mut Driver,
-    existing: &Existing,
-    artifact: &Artifact,
-    (planned, dataset): (&Planned, &Dataset),
-    mut report: Report,
-) -> Result<Finish, Fault> {
-    let (watcher, rows) = watched(&driver.context.registry, existing, artifact, planned).await?;
-    let mut seen = observe(driver, &watcher, (dataset, rows), None, "monitor").await?;
-    let job = labelled(existing, artifact, planned)?;
-    let why_not = match &job {
-        Some(job) => measure(driver, job, artifact, watcher.monitor.least_rows(), &mut report).await?,
+    driver: &mut JobDriver,
+    existing: &ExistingModelJob,
+    artifact: &ModelArtifact,
+    (planned, dataset): (&DatasetPlan, &Dataset),
+    mut report: JobReportBuilder,
+) -> Result<DriverOutput, ExecutionError> {
+    let (watcher, rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
+    let mut observation = observe(driver, &watcher, (dataset, rows), None, "monitor").await?;
+    let job = labeled_job(existing, artifact, planned)?;
+    let skip_reason = match &job {
+        Some(job) => evaluate_labeled_rows(driver, job, artifact, watcher.monitor.effective_min_rows(), &mut report).await?,
         None => Some("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
     };
-    seen.notes.extend(why_not.map(|why| format!("quality is not measured: {why}")));
+    observation.notes.extend(skip_reason.map(|why| format!("quality is not measured: {why}")));
     let limits = std::mem::take(&mut report.limits);
     let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
-    add_labelled(&mut seen, &result, &limits);
-    let broken = watcher::tell(&driver.context.registry, Some(seen), &mut result).await?;
-    Ok(Finish { result, broken })
+    add_labeled_metrics(&mut observation, &result, &limits);
+    let violation = watcher::report_observation(&driver.context.registry, Some(observation), &mut result).await?;
+    Ok(DriverOutput { result, violation })
 }
 
 /// Turns monitoring counts into an observation. If `tally` is `None`, the rows are scored first to collect the counts.
 pub async fn observe(
-    driver: &mut Driver,
-    watcher: &Watcher,
-    (dataset, rows): (&Dataset, Rows),
-    tally: Option<Tally>,
+    driver: &mut JobDriver,
+    watcher: &DriftMonitor,
+    (dataset, rows): (&Dataset, OutputRows),
+    tally: Option<DriftCounts>,
     source: &str,
-) -> Result<Observation, Fault> {
-    if let Some(seen) = driver.enter("monitor", "").await? {
-        return Ok(seen);
+) -> Result<MonitoringObservation, ExecutionError> {
+    if let Some(observation) = driver.enter_phase("monitor", "").await? {
+        return Ok(observation);
     }
     let tally = match tally {
         Some(tally) => tally,
-        None => folder::watch(driver, dataset, rows).await?,
+        None => write_output::collect_monitoring_counts(driver, dataset, rows).await?,
     };
-    let seen = watcher.observe(&tally, &driver.job.0, source, driver.now_ns);
-    driver.finish(&seen).await?;
-    Ok(seen)
+    let observation = watcher.observe(&tally, &driver.job.0, source, driver.now_ns);
+    driver.finish_phase(&observation).await?;
+    Ok(observation)
 }
 
 /// Evaluates the model on the labeled rows. Returns the reason if evaluation is skipped.
-async fn measure(
-    driver: &mut Driver,
+async fn evaluate_labeled_rows(
+    driver: &mut JobDriver,
     job: &Job,
-    artifact: &Artifact,
-    least: u64,
-    report: &mut Report,
-) -> Result<Option<String>, Fault> {
+    artifact: &ModelArtifact,
+    min_rows: u64,
+    report: &mut JobReportBuilder,
+) -> Result<Option<String>, ExecutionError> {
     let planned = plan(job, &driver.context.stores, driver.now_ns).await?;
-    driver.part = Part::Labels;
-    let dataset = phases::bring(driver, job, &planned).await?;
-    driver.part = Part::Job;
-    if dataset.rows() < least {
-        return Ok(Some(format!("only {} rows have labels, but `min_rows` is {least}", dataset.rows())));
+    driver.dataset_role = DatasetRole::Labels;
+    let dataset = phases::prepare_allowing_empty(driver, job, &planned).await?;
+    driver.dataset_role = DatasetRole::Job;
+    if dataset.rows() < min_rows {
+        return Ok(Some(format!("only {} rows have labels, but `min_rows` is {min_rows}", dataset.rows())));
     }
-    let rows = measuring::Rows::new(job, artifact.model.task(), &planned, &dataset)?;
-    run::evaluate(driver, job, &rows, &evaluated(job, artifact, true), artifact, report).await?;
-    limits::judge(job, report);
+    let rows = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
+    run::evaluate(driver, job, &rows, &evaluation_view(job, artifact, true), artifact, report).await?;
+    thresholds::check_thresholds(job, report);
     Ok(None)
 }
 
 /// Adds the metrics, slices, fairness metrics and threshold outcomes of a result to an observation.
 ///
 /// An undefined metric produces a note rather than an alert: for example, a day without any fraud has no AUC.
-fn add_labelled(seen: &mut Observation, result: &JobResult, limits: &[LimitResult]) {
+fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResult, limits: &[LimitResult]) {
     let finite = |value: Option<f64>| value.filter(|value| value.is_finite());
     let mut add = |subject: &str, figures: &MetricValues| {
         for (name, value) in figures.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
             // A value that was computed over all rows takes precedence.
-            seen.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
+            observation.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
         }
     };
     if let Some(metrics) = result.split_metrics("test") {
-        add(LABELLED, metrics);
+        add(LABELED_SUBJECT, metrics);
     }
-    add(LABELLED, &MetricValues::from([("rows".to_owned(), result.row_count("test").map(|rows| rows as f64))]));
+    add(LABELED_SUBJECT, &MetricValues::from([("rows".to_owned(), result.row_count("test").map(|rows| rows as f64))]));
     result.fairness.get("test").into_iter().flatten().for_each(|(column, figures)| add(column, figures));
     for (column, slices) in result.slices.as_ref().and_then(|slices| slices.get("test")).into_iter().flatten() {
         for slice in slices {
@@ -106,8 +106,10 @@ fn add_labelled(seen: &mut Observation, result: &JobResult, limits: &[LimitResul
     for limit in limits {
         let name = limit.name.trim_start_matches("test.").to_owned();
         match [limit.value, limit.min, limit.max].map(finite) {
-            [None, ..] => seen.notes.push(format!("{name} was not checked: it is undefined on the labeled rows")),
-            [value, min, max] => seen.limits.push(Verdict { name, value, min, max, p_value: None, passed: limit.passed }),
+            [None, ..] => observation.notes.push(format!("{name} was not checked: it is undefined on the labeled rows")),
+            [value, min, max] => {
+                observation.limits.push(ThresholdCheck { name, value, min, max, p_value: None, passed: limit.passed })
+            }
         }
     }
 }

@@ -1,67 +1,75 @@
 //! Distributed batch prediction, for a standalone prediction request or the `predict` section of a job.
 
 use sheaf_job::{Job, PredictSection};
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::{ModelId, PredictRequest, predict_request_for_section};
 use sheaf_records::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
-use sheaf_records::observation::Observation;
-use sheaf_records::order::{ModelId, Predict, of_section};
-use sheaf_score::watcher::{self, Watcher};
+use sheaf_records::observation::MonitoringObservation;
+use sheaf_score::watcher::{self, DriftMonitor};
 
-use super::folder::{self, Target, Written};
-use super::{Driver, Finish, Part, account, monitor, phases};
+use super::write_output::{self, OutputDestination, WrittenOutput};
+use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
 use crate::validate::load_artifact;
 
 /// Runs all phases of a prediction request.
-pub async fn run(driver: &mut Driver, order: &Predict) -> Result<Finish, Fault> {
-    let (written, seen) = score(driver, order).await?;
+pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<DriverOutput, ExecutionError> {
+    let (written, observation) = score(driver, request).await?;
     let mut result = JobResult {
         job: NullableField::Present(driver.job.0.clone()),
         phases: Some(phase_list(driver)),
-        work: Some(account::work(&driver.accounts)),
+        work: Some(timing_report::summarize_timings(&driver.timings)),
         warnings: Some(driver.warnings.clone()),
-        ..JobResult::from_prediction(order, written.rows, written.path)
+        ..JobResult::from_prediction(request, written.rows, written.path)
     };
-    let broken = watcher::tell(&driver.context.registry, seen, &mut result).await?;
-    Ok(Finish { result, broken })
+    let violation = watcher::report_observation(&driver.context.registry, observation, &mut result).await?;
+    Ok(DriverOutput { result, violation })
 }
 
 /// Scores the rows of a job's `predict` section and updates the job result.
 ///
 /// Returns a message if the rows violate a threshold in `monitor`.
-pub async fn section(
-    driver: &mut Driver,
+pub async fn run_section(
+    driver: &mut JobDriver,
     job: &Job,
     section: &PredictSection,
     model: ModelId,
     result: &mut JobResult,
-) -> Result<Option<String>, Fault> {
-    let accepted = driver.scored.clone();
-    driver.data = accepted.ok_or_else(|| Fault::internal("the rows to be scored were not planned when the job was accepted"))?;
-    driver.part = Part::Prediction;
-    let (written, seen) = score(driver, &of_section(job, section, model)?).await?;
+) -> Result<Option<String>, ExecutionError> {
+    let accepted = driver.scoring_fingerprint.clone();
+    driver.data_fingerprint =
+        accepted.ok_or_else(|| ExecutionError::internal("the rows to be scored were not planned when the job was accepted"))?;
+    driver.dataset_role = DatasetRole::Prediction;
+    let (written, observation) = score(driver, &predict_request_for_section(job, section, model)?).await?;
     result.outputs.get_or_insert_default().push(written.path);
     result.rows.get_or_insert_default().insert(SCORED_ROWS.to_owned(), written.rows);
     result.phases = Some(phase_list(driver));
-    result.work = Some(account::work(&driver.accounts));
+    result.work = Some(timing_report::summarize_timings(&driver.timings));
     result.warnings = Some(driver.warnings.clone());
-    watcher::tell(&driver.context.registry, seen, result).await
+    watcher::report_observation(&driver.context.registry, observation, result).await
 }
 
-async fn score(driver: &mut Driver, order: &Predict) -> Result<(Written, Option<Observation>), Fault> {
-    let planned = phases::pin(driver, &order.job).await?;
-    let dataset = phases::prepare(driver, &order.job, &planned).await?;
-    let artifact = load_artifact(&driver.context, order).await?;
-    let watcher = Watcher::of_order(&driver.context.registry, order, &artifact).await?;
-    let rows = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
-    let (to, mode, format) = (order.to.as_str(), order.mode, order.format);
-    let target = Target { to, mode, format, writer: order.writer(), phase: "score", detail: &order.reference };
-    let mut written = folder::write(driver, &dataset, rows.clone(), &target).await?;
+async fn score(
+    driver: &mut JobDriver,
+    request: &PredictRequest,
+) -> Result<(WrittenOutput, Option<MonitoringObservation>), ExecutionError> {
+    let planned = phases::plan_and_verify(driver, &request.job).await?;
+    let dataset = phases::prepare(driver, &request.job, &planned).await?;
+    let artifact = load_artifact(&driver.context, request).await?;
+    let watcher = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
+    let rows = sheaf_score::scored_output(artifact, request, watcher.as_ref(), &planned.schema);
+    let (to, mode, format) = (request.to.as_str(), request.mode, request.format);
+    let target = OutputDestination { to, mode, format, writer: request.writer(), phase: "score", detail: &request.reference };
+    let mut written = write_output::write(driver, &dataset, rows.clone(), &target).await?;
     let Some(watcher) = watcher else { return Ok((written, None)) };
-    let seen = monitor::observe(driver, &watcher, (&dataset, rows), written.tally.take(), "predict").await?;
-    Ok((written, Some(seen)))
+    let observation = monitor::observe(driver, &watcher, (&dataset, rows), written.tally.take(), "predict").await?;
+    Ok((written, Some(observation)))
 }
 
 /// Returns the finished phases and their durations, for the job result.
-pub fn phase_list(driver: &Driver) -> Vec<PhaseDuration> {
-    driver.seconds.iter().map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None }).collect()
+pub fn phase_list(driver: &JobDriver) -> Vec<PhaseDuration> {
+    driver
+        .phase_seconds
+        .iter()
+        .map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None })
+        .collect()
 }

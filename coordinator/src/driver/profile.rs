@@ -8,43 +8,49 @@ use std::collections::HashMap;
 use serde_json::json;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::pipeline::FitRequest;
-use sheaf_dataflow::plan::Planned;
+use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::profile;
-use sheaf_dataflow::view::View;
+use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::statistics::profile::{ColumnProfile, Draw, ProfileOutput};
+use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler};
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
-use sheaf_records::artifact::Artifact;
-use sheaf_records::fault::Fault;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
 use sheaf_records::profile::TrainingProfile;
 
-use super::{Driver, phases};
+use super::{JobDriver, phases};
 
 /// Profiles the prepared columns.
-pub async fn columns(driver: &mut Driver, job: &Job, planned: &Planned, dataset: &Dataset) -> Result<ProfileOutput, Fault> {
-    if let Some(profile) = driver.enter("profile", "").await? {
+pub async fn profile_columns(
+    driver: &mut JobDriver,
+    job: &Job,
+    planned: &DatasetPlan,
+    dataset: &Dataset,
+) -> Result<ProfileOutput, ExecutionError> {
+    if let Some(profile) = driver.enter_phase("profile", "").await? {
         return Ok(profile);
     }
     let request = profile::request(job, &planned.schema, dataset.rows());
-    let (value, _) = phases::measure(driver, dataset, request, false).await?;
+    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
     let mut profile: ProfileOutput =
-        serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the profile: {e}")))?;
+        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the profile: {e}")))?;
     let kinds: HashMap<&String, &String> = planned.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
     for column in &mut profile.columns {
         column.data_type = kinds.get(&column.name).map(|kind| (*kind).clone()).unwrap_or_default();
     }
-    driver.finish(&profile).await?;
+    driver.finish_phase(&profile).await?;
     Ok(profile)
 }
 
 /// The maximum number of point-in-time feature columns listed in the note about missing values.
-const TOLD: usize = 5;
+const MAX_LISTED_COLUMNS: usize = 5;
 
 /// Reports point-in-time (`history`) features with missing values, which occur when, for example, a customer is new.
-pub fn tell_gaps(driver: &Driver, job: &Job, profile: &ProfileOutput) {
-    let made: Vec<&String> = job.tables.iter().flat_map(|table| &table.made).collect();
-    let mut gaps: Vec<&ColumnProfile> = profile.columns.iter().filter(|c| c.missing > 0 && made.contains(&&c.name)).collect();
+pub fn report_missing_history(driver: &JobDriver, job: &Job, profile: &ProfileOutput) {
+    let history_columns: Vec<&String> = job.tables.iter().flat_map(|table| &table.made).collect();
+    let mut gaps: Vec<&ColumnProfile> =
+        profile.columns.iter().filter(|c| c.missing > 0 && history_columns.contains(&&c.name)).collect();
     gaps.sort_by(|a, b| b.missing.cmp(&a.missing).then(a.name.cmp(&b.name)));
     if gaps.is_empty() {
         return;
@@ -53,39 +59,45 @@ pub fn tell_gaps(driver: &Driver, job: &Job, profile: &ProfileOutput) {
         let percent = 100.0 * column.missing as f64 / column.rows.max(1) as f64;
         format!("{} in {percent:.1} % of the rows", column.name)
     };
-    let mut text = format!("missing history values: {}", gaps.iter().take(TOLD).map(share).collect::<Vec<_>>().join(", "));
-    if gaps.len() > TOLD {
-        text.push_str(&format!(", and {} more columns", gaps.len() - TOLD));
+    let mut text =
+        format!("missing history values: {}", gaps.iter().take(MAX_LISTED_COLUMNS).map(share).collect::<Vec<_>>().join(", "));
+    if gaps.len() > MAX_LISTED_COLUMNS {
+        text.push_str(&format!(", and {} more columns", gaps.len() - MAX_LISTED_COLUMNS));
     }
-    driver.show(Watch::Note(v1::Note { text }));
+    driver.emit(Watch::Note(v1::Note { text }));
 }
 
 /// Returns the sample of training rows whose predictions are profiled.
-pub fn draw(job: &Job, dataset: &Dataset) -> Draw {
-    profile::draw(job, dataset.rows())
+pub fn prediction_sample(job: &Job, dataset: &Dataset) -> ProfileSampler {
+    profile::sample_spec(job, dataset.rows())
 }
 
 /// Stores the training profile of a model and returns its document hash. Computes the predictions if evaluation has not
 /// already done so.
-pub async fn keep(
-    driver: &mut Driver,
+pub async fn store_training_profile(
+    driver: &mut JobDriver,
     job: &Job,
-    artifact: &Artifact,
+    artifact: &ModelArtifact,
     dataset: &Dataset,
     columns: Vec<ColumnProfile>,
     predictions: Option<Vec<ColumnProfile>>,
-) -> Result<String, Fault> {
+) -> Result<String, ExecutionError> {
     let predictions = match predictions {
         Some(predictions) => predictions,
-        None => predict(driver, job, artifact, dataset).await?,
+        None => profile_predictions(driver, job, artifact, dataset).await?,
     };
     driver.context.documents.put(&TrainingProfile::new(columns, predictions)).await
 }
 
-async fn predict(driver: &mut Driver, job: &Job, artifact: &Artifact, dataset: &Dataset) -> Result<Vec<ColumnProfile>, Fault> {
-    let params = json!({"model": artifact.model, "draw": draw(job, dataset)});
+async fn profile_predictions(
+    driver: &mut JobDriver,
+    job: &Job,
+    artifact: &ModelArtifact,
+    dataset: &Dataset,
+) -> Result<Vec<ColumnProfile>, ExecutionError> {
+    let params = json!({"model": artifact.model, "draw": prediction_sample(job, dataset)});
     let program = ProgramSpec { name: "predictions".into(), params, schema: artifact.pipeline.schema.clone() };
-    let request = FitRequest { label: "predictions".into(), view: View::features(job, &artifact.pipeline), program };
-    let (value, _) = phases::measure(driver, dataset, request, false).await?;
-    serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the predictions: {e}")))
+    let request = FitRequest { label: "predictions".into(), view: EncodingSpec::features(job, &artifact.pipeline), program };
+    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+    serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the predictions: {e}")))
 }

@@ -6,129 +6,130 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::pipeline::{FitRequest, Fitting, Pipeline, profile_warnings};
-use sheaf_dataflow::plan::Planned;
-use sheaf_dataflow::reading;
-use sheaf_dataflow::view::View;
-use sheaf_job::{ExportFormat, Job, Publish, Severity, Train};
-use sheaf_learn::algorithm::Report as StepReport;
+use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, profile_warnings};
+use sheaf_dataflow::plan::DatasetPlan;
+use sheaf_dataflow::read_options;
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
+use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::model::{Fitted, Model, Task};
+use sheaf_learn::model::{FitResult, Model, PredictionTask};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::registry;
-use sheaf_learn::shard::{FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedSchema, FeatureKind};
 use sheaf_learn::statistics::moments::ColumnMoments;
 use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput};
-use sheaf_learn::trees::importance::Importance;
-use sheaf_records::artifact::Artifact;
-use sheaf_records::fault::Fault;
+use sheaf_learn::trees::importance::FeatureImportance;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ModelId;
 use sheaf_records::job_result::{
     DecisionRule, FeatureRanking, JobResult, LimitResult, ModelExplanation, ModelIdentity, NullableField, PREPARED_ROWS,
     PromotionResult, RankingCriterion, RecipeStep, ResultState, TrainingRecipe, TrainingSummary, TuningSummary,
 };
 use sheaf_records::onnx;
-use sheaf_records::order::ModelId;
-use sheaf_records::registry::{Export, Record};
+use sheaf_records::registry::{ExportedFile, ModelRecord};
 
-use super::folds::{self, Folds};
-use super::measuring::{Rows, Subject};
-use super::scrutiny::{self, Scrutiny};
+use super::evaluation_requests::{EvaluatedModel, EvaluationData};
+use super::folds::{self, FoldResults};
+use super::model_analysis::{self, ModelAnalysis};
 use super::{
-    Driver, Finish, account, checks, decide, explain, leaks, limits, phases, predict, profile, promote, split, stages, tune,
+    DriverOutput, JobDriver, calibration, checks, explain, leakage, phases, predict, profile, promote, split, thresholds,
+    timing_report, tune, write_section,
 };
 use crate::crash;
 use crate::validate::sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Runs all phases of a job.
-pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
+pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, ExecutionError> {
     let submitted = job;
-    let planned = phases::pin(driver, job).await?;
+    let planned = phases::plan_and_verify(driver, job).await?;
     let dataset = phases::prepare(driver, job, &planned).await?;
-    let mut report = Report::of(&dataset);
+    let mut report = JobReportBuilder::new(&dataset);
     report.checks = checks::run(driver, job, &planned, &dataset).await?;
-    if let Some(broken) = broken_checks(&report.checks) {
-        return Ok(Finish { result: report.result(driver, job, ResultState::Failed), broken: Some(broken) });
+    if let Some(violation) = describe_failed_checks(&report.checks) {
+        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
-    stages::prepared(driver, job, &dataset, &mut report).await?;
-    let (written, job) = (job, &split::settle(driver, job, &planned, &dataset).await?);
-    report.profile = profile::columns(driver, job, &planned, &dataset).await?;
-    profile::tell_gaps(driver, job, &report.profile);
-    if let Some(warning) = leaks::entity(job, &report.profile.columns) {
+    write_section::write_prepared(driver, job, &dataset, &mut report).await?;
+    let (unresolved, job) = (job, &split::resolve_split(driver, job, &planned, &dataset).await?);
+    report.profile = profile::profile_columns(driver, job, &planned, &dataset).await?;
+    profile::report_missing_history(driver, job, &report.profile);
+    if let Some(warning) = leakage::check_group_leakage(job, &report.profile.columns) {
         driver.warn(warning);
     }
-    let earlier = earlier(driver).await?;
-    let mut pipeline = fit(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
-    let rows = &Rows::new(job, job.train.as_ref().map_or(Task::Regression, task_of), &planned, &dataset)?;
+    let earlier = load_warm_start_model(driver).await?;
+    let mut pipeline = fit_features(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
+    let rows = &EvaluationData::new(job, job.train.as_ref().map_or(PredictionTask::Regression, task_of), &planned, &dataset)?;
     // Check the favorable class now, so that a wrong name fails before training.
-    scrutiny::favours_positive(job, &pipeline.schema.classes)?;
+    model_analysis::is_favorable_class_positive(job, &pipeline.schema.classes)?;
     let (searched, mut job) = (job, job.clone());
     // After a hyperparameter search, continue with the best candidate, and refit the features if they differ.
     if let Some(tuned) = Box::pin(tune::run(driver, searched, rows, pipeline.target.as_ref())).await? {
-        job = searched.of_candidate(&tuned.winner)?;
-        job.split = job.split.map(|split| if searched.refits() { split.joined() } else { split });
+        job = searched.with_candidate(&tuned.winner)?;
+        job.split = job.split.map(|split| if searched.refits() { split.merge_validation_into_train() } else { split });
         if searched.refits() || job.features != searched.features || searched.learners().len() > 1 {
-            pipeline = fit(driver, "fit features again", &job, (&planned, &dataset), None).await?;
+            pipeline = fit_features(driver, "fit features again", &job, (&planned, &dataset), None).await?;
         }
         report.folds = (searched.refits() || job.folds().is_some()).then_some(tuned.folds);
         report.tune = Some(tuned.told);
     }
     let job = &job;
-    report.recipe = Some(recipe(job));
-    explain::named(job, &pipeline.schema)?;
+    report.recipe = Some(describe_recipe(job));
+    explain::resolve_dependence_features(job, &pipeline.schema)?;
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }
-    stages::features(driver, job, &pipeline, &planned, &dataset, &mut report).await?;
+    write_section::write_features(driver, job, &pipeline, &planned, &dataset, &mut report).await?;
     let Some(train) = &job.train else {
-        return Ok(Finish { result: report.result(driver, job, ResultState::Succeeded), broken: None });
+        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Succeeded), violation: None });
     };
     if job.tune.is_none() {
-        report.folds = folds::validate(driver, job, train, rows, &pipeline).await?;
+        report.folds = folds::cross_validate(driver, job, train, rows, &pipeline).await?;
     }
-    let params = trained_with(job, train, report.folds.as_ref());
+    let params = final_params(job, train, report.folds.as_ref());
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
-    let trained = learn(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
+    let trained = train_model(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
     report.training = Some(trained.summary(train, early_stopping));
     let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
-    let mut artifact = Artifact::new(pipeline.for_scoring(), model);
+    let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
     artifact.expected = trained.fitted.expected;
-    report.decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
+    report.decision = Box::pin(calibration::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
     // An anomaly detector is evaluated only if the job has a target column.
-    if artifact.pipeline.target.is_some() || artifact.model.task() == Task::Cluster {
-        evaluate(driver, job, rows, &View::features(job, &artifact.pipeline), &artifact, &mut report).await?;
+    if artifact.pipeline.target.is_some() || artifact.model.task() == PredictionTask::Cluster {
+        evaluate(driver, job, rows, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
-    if let Some(warning) = leaks::too_good(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
+    if let Some(warning) = leakage::check_target_leakage(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
         driver.warn(warning);
     }
-    let broken = limits::judge(job, &mut report);
+    let violation = thresholds::check_thresholds(job, &mut report);
     // The model record stores the split as it was written, without the boundaries that were resolved from the data.
-    let written = &Job { split: written.split.clone(), ..job.clone() };
-    let mut finish = publish(driver, written, (&planned, &dataset), &artifact, report, broken).await?;
-    if let (Some(section), None) = (&job.predict, &finish.broken) {
-        let model = model_of(driver, &artifact, &finish.result).await?;
+    let unresolved = &Job { split: unresolved.split.clone(), ..job.clone() };
+    let mut finish = publish(driver, unresolved, (&planned, &dataset), &artifact, report, violation).await?;
+    if let (Some(section), None) = (&job.predict, &finish.violation) {
+        let model = trained_model_id(driver, &artifact, &finish.result).await?;
         let job = scoring_job(submitted, &planned);
-        finish.broken = predict::section(driver, &job, section, model, &mut finish.result).await?;
+        finish.violation = predict::run_section(driver, &job, section, model, &mut finish.result).await?;
     }
     Ok(finish)
 }
 
 /// Describes the tables, the split and the feature steps for the job result. It omits paths, because reports are often
 /// shared.
-fn recipe(job: &Job) -> TrainingRecipe {
+fn describe_recipe(job: &Job) -> TrainingRecipe {
     TrainingRecipe {
         tables: job.tables.iter().filter(|table| table.sql.is_none()).map(|table| table.name.clone()).collect(),
         target: job.columns.target.clone(),
         target_transform: job.columns.target_transform,
-        split: split::in_words(job),
+        split: split::describe_split(job),
         steps: job.features.iter().map(|step| RecipeStep { name: step.name.clone(), arguments: step.args.clone() }).collect(),
     }
 }
 
 /// Returns the id of the model that the job has just trained.
-async fn model_of(driver: &Driver, artifact: &Artifact, result: &JobResult) -> Result<ModelId, Fault> {
+async fn trained_model_id(driver: &JobDriver, artifact: &ModelArtifact, result: &JobResult) -> Result<ModelId, ExecutionError> {
     let model = result.model.get();
     Ok(ModelId {
         reference: model.and_then(ModelIdentity::published_reference).unwrap_or_else(|| driver.job.0.clone()),
@@ -141,7 +142,7 @@ async fn model_of(driver: &Driver, artifact: &Artifact, result: &JobResult) -> R
 
 /// The parts from which the job result is assembled.
 #[derive(Default)]
-pub struct Report {
+pub struct JobReportBuilder {
     data: String,
     rows: u64,
     /// The outcomes of the checks.
@@ -150,8 +151,8 @@ pub struct Report {
     training: Option<TrainingSummary>,
     pub metrics: Option<MetricsOutput>,
     /// The cross-validation results.
-    pub folds: Option<Folds>,
-    pub scrutiny: Scrutiny,
+    pub folds: Option<FoldResults>,
+    pub analysis: ModelAnalysis,
     pub limits: Vec<LimitResult>,
     tune: Option<TuningSummary>,
     recipe: Option<TrainingRecipe>,
@@ -166,14 +167,14 @@ pub struct Report {
     pub outputs: Vec<String>,
 }
 
-impl Report {
+impl JobReportBuilder {
     /// Creates an empty report for a prepared dataset.
-    pub fn of(dataset: &Dataset) -> Self {
+    pub fn new(dataset: &Dataset) -> Self {
         Self { data: dataset.fingerprint(), rows: dataset.rows(), ..Self::default() }
     }
 
     /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
-    fn segment_rows(&self) -> BTreeMap<String, u64> {
+    fn split_row_counts(&self) -> BTreeMap<String, u64> {
         let first = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
         let profiled = self.profile.moments.segments.iter().map(|(segment, columns)| (segment.clone(), first(columns)));
         let measured = self.metrics.iter().flat_map(|metrics| metrics.rows.clone());
@@ -187,10 +188,10 @@ impl Report {
     }
 
     /// Builds the job result.
-    pub fn result(&self, driver: &Driver, job: &Job, state: ResultState) -> JobResult {
+    pub fn result(&self, driver: &JobDriver, job: &Job, state: ResultState) -> JobResult {
         let metrics = self.metrics.as_ref();
         let mut rows = BTreeMap::from([(PREPARED_ROWS.to_owned(), self.rows)]);
-        rows.extend(self.segment_rows());
+        rows.extend(self.split_row_counts());
         let has_classes = |metrics: &&MetricsOutput| !metrics.classes.is_empty() || !metrics.confusion.is_empty();
         let mut result = JobResult {
             job: NullableField::Present(driver.job.0.clone()),
@@ -218,84 +219,86 @@ impl Report {
             promotion: self.promotion.clone(),
             outputs: Some(self.outputs.clone()),
             phases: Some(predict::phase_list(driver)),
-            work: Some(account::work(&driver.accounts)),
+            work: Some(timing_report::summarize_timings(&driver.timings)),
             warnings: Some(driver.warnings.clone()),
             ..JobResult::default()
         };
-        self.scrutiny.tell(job, &mut result);
-        self.folds.iter().for_each(|folds| folds::tell(folds, &mut result));
+        self.analysis.add_to_result(job, &mut result);
+        self.folds.iter().for_each(|folds| folds::add_to_result(folds, &mut result));
         result
     }
 }
 
 /// Returns a message that lists the failed checks with severity `fail`, if there are any.
-pub fn broken_checks(outcomes: &[CheckOutcome]) -> Option<String> {
-    let broken: Vec<String> = outcomes
+pub fn describe_failed_checks(outcomes: &[CheckOutcome]) -> Option<String> {
+    let failures: Vec<String> = outcomes
         .iter()
-        .filter(|o| !o.passed && o.severity == Severity::Fail)
+        .filter(|o| !o.passed && o.severity == CheckSeverity::Fail)
         .map(|o| format!("check `{}` failed: {}", o.name, o.message))
         .collect();
-    (!broken.is_empty()).then(|| broken.join("\n"))
+    (!failures.is_empty()).then(|| failures.join("\n"))
 }
 
 /// Loads the model that training continues from, if any.
-async fn earlier(driver: &Driver) -> Result<Option<Artifact>, Fault> {
-    match &driver.earlier {
+async fn load_warm_start_model(driver: &JobDriver) -> Result<Option<ModelArtifact>, ExecutionError> {
+    match &driver.warm_start_model {
         None => Ok(None),
-        Some(model) => Ok(Some(Artifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?)),
+        Some(model) => Ok(Some(ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?)),
     }
 }
 
 /// Fits the feature steps. A warm start reuses the fitted pipeline of the earlier model.
-async fn fit(
-    driver: &mut Driver,
+async fn fit_features(
+    driver: &mut JobDriver,
     phase: &str,
     job: &Job,
-    (planned, dataset): (&Planned, &Dataset),
-    earlier: Option<&Artifact>,
-) -> Result<Pipeline, Fault> {
-    if let Some(pipeline) = driver.enter(phase, &format!("{} steps", job.features.len())).await? {
+    (planned, dataset): (&DatasetPlan, &Dataset),
+    earlier: Option<&ModelArtifact>,
+) -> Result<FeaturePipeline, ExecutionError> {
+    if let Some(pipeline) = driver.enter_phase(phase, &format!("{} steps", job.features.len())).await? {
         return Ok(pipeline);
     }
     let fitting = match earlier {
-        None => Fitting::new(job, &planned.schema),
-        Some(earlier) => Fitting::frozen(job, &planned.schema, &earlier.pipeline),
+        None => PipelineFitter::new(job, &planned.schema),
+        Some(earlier) => PipelineFitter::with_fitted_pipeline(job, &planned.schema, &earlier.pipeline),
     };
-    let mut fitting = fitting.map_err(Fault::job)?;
+    let mut fitting = fitting.map_err(ExecutionError::job)?;
     while let Some(request) = fitting.request()? {
-        let (value, _) = phases::measure(driver, dataset, request, false).await?;
+        let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
         fitting.supply(value)?;
     }
     let warnings = fitting.warnings().to_vec();
     let pipeline = earlier.map_or_else(|| fitting.pipeline(), |earlier| earlier.pipeline.clone());
     warnings.into_iter().for_each(|w| driver.warn(w));
-    driver.finish(&pipeline).await?;
+    driver.finish_phase(&pipeline).await?;
     Ok(pipeline)
 }
 
 /// A fitted model with its loss curves.
 #[derive(Serialize, Deserialize)]
-struct Trained {
-    fitted: Fitted,
+struct TrainingOutcome {
+    fitted: FitResult,
     losses: Vec<f64>,
     validation_losses: Vec<f64>,
 }
 
-impl Trained {
-    fn new(fitted: Fitted, reports: &[Vec<StepReport>]) -> Self {
-        let value = |report: &[StepReport], name: &str| report.iter().find(|r| r.name == name).map(|r| r.value);
+impl TrainingOutcome {
+    fn new(fitted: FitResult, reports: &[Vec<ProgressMetric>]) -> Self {
+        let value = |report: &[ProgressMetric], name: &str| report.iter().find(|r| r.name == name).map(|r| r.value);
         // One tree may take several steps, each of which reports the same loss. Keep one value per tree.
-        let trees = |report: &[StepReport]| value(report, "trees");
-        let told = |at: &usize| *at == 0 || trees(&reports[*at]).is_none() || trees(&reports[*at]) != trees(&reports[at - 1]);
-        let series = |name| (0..reports.len()).filter(told).filter_map(|at| value(&reports[at], name)).collect();
+        let trees = |report: &[ProgressMetric]| value(report, "trees");
+        let is_new_round =
+            |at: &usize| *at == 0 || trees(&reports[*at]).is_none() || trees(&reports[*at]) != trees(&reports[at - 1]);
+        let series = |name| (0..reports.len()).filter(is_new_round).filter_map(|at| value(&reports[at], name)).collect();
         Self { fitted, losses: series("loss"), validation_losses: series("validation_loss") }
     }
 
     /// Returns the training summary for the job result.
-    fn summary(&self, train: &Train, early_stopping: bool) -> TrainingSummary {
-        let Fitted { iterations, converged, .. } = self.fitted;
+    fn summary(&self, train: &TrainSpec, early_stopping: bool) -> TrainingSummary {
+        let FitResult { iterations, converged, .. } = self.fitted;
         // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
-        let counted = registry::learner(&train.algorithm).ok().and_then(registry::Entry::effort).map(|param| param.name);
+        let counted =
+            registry::learner(&train.algorithm).ok().and_then(registry::RegistryEntry::budget_parameter).map(|param| param.name);
         let unit = counted.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees"));
         TrainingSummary {
             iterations,
@@ -312,117 +315,125 @@ impl Trained {
 ///
 /// If the folds used early stopping, the final model has no validation rows, so it is trained for their mean number of
 /// rounds.
-fn trained_with(job: &Job, train: &Train, folds: Option<&Folds>) -> BTreeMap<String, Value> {
-    let mut params = seeded(job, train);
-    let rounds = registry::learner(&train.algorithm).ok().and_then(registry::Entry::rounds);
+fn final_params(job: &Job, train: &TrainSpec, folds: Option<&FoldResults>) -> BTreeMap<String, Value> {
+    let mut params = params_with_seed(job, train);
+    let rounds = registry::learner(&train.algorithm).ok().and_then(registry::RegistryEntry::early_stopping_parameter);
     if let (Some(folds), Some(rounds), true) = (folds, rounds, stops_early(train)) {
         params.remove(EARLY_STOPPING);
-        params.insert(rounds.name.to_owned(), json!(folds.rounds()));
+        params.insert(rounds.name.to_owned(), json!(folds.mean_rounds()));
     }
     params
 }
 
 /// Returns the learner's parameters. A randomized learner without its own seed gets the job's seed.
-pub fn seeded(job: &Job, train: &Train) -> BTreeMap<String, Value> {
+pub fn params_with_seed(job: &Job, train: &TrainSpec) -> BTreeMap<String, Value> {
     let mut params = train.params.clone();
-    let draws = registry::learner(&train.algorithm).is_ok_and(|entry| entry.params.iter().any(|p| p.name == "seed"));
-    if draws {
+    let takes_seed = registry::learner(&train.algorithm).is_ok_and(|entry| entry.params.iter().any(|p| p.name == "seed"));
+    if takes_seed {
         params.entry("seed".to_owned()).or_insert_with(|| json!(job.seed));
     }
     params
 }
 
-async fn learn(
-    driver: &mut Driver,
+async fn train_model(
+    driver: &mut JobDriver,
     job: &Job,
-    (train, mut params): (&Train, BTreeMap<String, Value>),
-    pipeline: &Pipeline,
+    (train, mut params): (&TrainSpec, BTreeMap<String, Value>),
+    pipeline: &FeaturePipeline,
     dataset: &Dataset,
-    earlier: Option<&Artifact>,
-) -> Result<Trained, Fault> {
-    if let Some(trained) = driver.enter("train", &train.algorithm).await? {
+    earlier: Option<&ModelArtifact>,
+) -> Result<TrainingOutcome, ExecutionError> {
+    if let Some(trained) = driver.enter_phase("train", &train.algorithm).await? {
         return Ok(trained);
     }
     if let Some(earlier) = earlier {
-        params.insert(warm_start::NAME.to_owned(), json!(earlier.model.bare()));
+        params.insert(warm_start::NAME.to_owned(), json!(earlier.model.base_model()));
     }
     let params = json!(params);
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
-    let request = FitRequest { label: "train".into(), view: View::features(job, pipeline).for_training(job), program };
-    let (value, ended) = phases::measure(driver, dataset, request, true).await?;
-    let fitted: Fitted = serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the fitted model: {e}")))?;
+    let request = FitRequest { label: "train".into(), view: EncodingSpec::features(job, pipeline).for_training(job), program };
+    let (value, ended) = phases::run_algorithm(driver, dataset, request, true).await?;
+    let fitted: FitResult =
+        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {
         driver.warn(warning.clone());
     }
-    let trained = Trained::new(fitted, &ended.reports);
-    driver.finish(&trained).await?;
+    let trained = TrainingOutcome::new(fitted, &ended.reports);
+    driver.finish_phase(&trained).await?;
     Ok(trained)
 }
 
 /// Evaluates a model on an encoded view of the rows: metrics, detailed analysis and explanation.
 pub async fn evaluate(
-    driver: &mut Driver,
+    driver: &mut JobDriver,
     job: &Job,
-    rows: &Rows<'_>,
-    view: &View,
-    artifact: &Artifact,
-    report: &mut Report,
-) -> Result<(), Fault> {
-    let subject = Subject { view, pipeline: &artifact.pipeline, model: &artifact.model };
-    let mut metrics = measure(driver, job, rows.dataset, subject).await?;
-    report.scrutiny = Box::pin(scrutiny::run(driver, job, rows, subject, &mut metrics)).await?;
-    report.explanation = Box::pin(explain::run(driver, job, rows, subject, scrutiny::last(&metrics))).await?;
+    rows: &EvaluationData<'_>,
+    view: &EncodingSpec,
+    artifact: &ModelArtifact,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let subject = EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model };
+    let mut metrics = compute_metrics(driver, job, rows.dataset, subject).await?;
+    report.analysis = Box::pin(model_analysis::run(driver, job, rows, subject, &mut metrics)).await?;
+    report.explanation =
+        Box::pin(explain::run(driver, job, rows, subject, model_analysis::last_evaluated_split(&metrics))).await?;
     report.metrics = Some(metrics);
     Ok(())
 }
 
-async fn measure(driver: &mut Driver, job: &Job, dataset: &Dataset, subject: Subject<'_>) -> Result<MetricsOutput, Fault> {
+async fn compute_metrics(
+    driver: &mut JobDriver,
+    job: &Job,
+    dataset: &Dataset,
+    subject: EvaluatedModel<'_>,
+) -> Result<MetricsOutput, ExecutionError> {
     let task = subject.model.task();
     let names = job.evaluate.metric_names(task);
-    if let Some(output) = driver.enter("evaluate", &names.join(", ")).await? {
+    if let Some(output) = driver.enter_phase("evaluate", &names.join(", ")).await? {
         return Ok(output);
     }
     let mut params = json!({"model": subject.model, "task": task, "metrics": names, "segments": job.evaluate.segments});
     if job.train.is_some() {
-        params["draw"] = json!(profile::draw(job, dataset));
+        params["draw"] = json!(profile::prediction_sample(job, dataset));
     }
     let program = ProgramSpec { name: "metrics".into(), params, schema: subject.pipeline.schema.clone() };
     let request = FitRequest { label: "evaluate".into(), view: subject.view.clone(), program };
-    let (value, _) = phases::measure(driver, dataset, request, false).await?;
-    let output: MetricsOutput = serde_json::from_value(value).map_err(|e| Fault::internal(format!("read metrics: {e}")))?;
-    driver.finish(&output).await?;
+    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+    let output: MetricsOutput =
+        serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read metrics: {e}")))?;
+    driver.finish_phase(&output).await?;
     Ok(output)
 }
 
 async fn publish(
-    driver: &mut Driver,
+    driver: &mut JobDriver,
     job: &Job,
-    (planned, dataset): (&Planned, &Dataset),
-    artifact: &Artifact,
-    mut report: Report,
-    broken: Option<String>,
-) -> Result<Finish, Fault> {
-    let state = if broken.is_some() { ResultState::Failed } else { ResultState::Succeeded };
-    if let Some(result) = driver.enter::<JobResult>("publish", "").await? {
-        return Ok(Finish { result, broken });
+    (planned, dataset): (&DatasetPlan, &Dataset),
+    artifact: &ModelArtifact,
+    mut report: JobReportBuilder,
+    violation: Option<String>,
+) -> Result<DriverOutput, ExecutionError> {
+    let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
+    if let Some(result) = driver.enter_phase::<JobResult>("publish", "").await? {
+        return Ok(DriverOutput { result, violation });
     }
     let document = driver.context.documents.put(artifact).await?;
     let (columns, predictions) = report.take_profile();
-    let training_profile = profile::keep(driver, job, artifact, dataset, columns, predictions).await?;
+    let training_profile = profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?;
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
     let unpublished =
         ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() };
     report.model = Some(unpublished.clone());
     let importances = artifact.model.kind().importances(schema);
-    report.features = largest(schema, importances.as_ref(), coefficients.as_ref());
-    let record = Record {
+    report.features = top_features(schema, importances.as_ref(), coefficients.as_ref());
+    let record = ModelRecord {
         name: None,
         version: None,
         sha256: report.sha256.clone(),
         artifact: document,
         job_id: driver.job.0.clone(),
-        created: sheaf_records::written_time(driver.now_ns),
+        created: sheaf_records::format_rfc3339(driver.now_ns),
         job: job.clone(),
         data_fingerprint: report.data.clone(),
         numeric_version: artifact.numeric_version,
@@ -431,40 +442,40 @@ async fn publish(
         intercept: intercept.flatten(),
         coefficients,
         importances,
-        centres: artifact.model.kind().centres(schema),
-        warm_start: driver.earlier.clone(),
+        centres: artifact.model.kind().cluster_centers(schema),
+        warm_start: driver.warm_start_model.clone(),
         imported: None,
         exports: BTreeMap::new(),
-        tables: reading::tables(job, &planned.dataset),
+        tables: read_options::table_read_options(job, &planned.dataset),
         training_profile: Some(training_profile),
     };
     let registry = driver.context.registry.clone();
-    registry.keep(&record).await.map_err(Fault::internal)?;
+    registry.store_with_job(&record).await.map_err(ExecutionError::internal)?;
     if let Some(monitor) = &job.monitor {
         // Check that the `monitor` section works with this model, so that a published model can always be served.
-        sheaf_score::watcher::Watcher::open(&registry, &record, artifact, Some(monitor)).await?;
+        sheaf_score::watcher::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
     }
-    if let (Some(target), None) = (&job.publish, &broken) {
+    if let (Some(target), None) = (&job.publish, &violation) {
         let name = target.model.clone().unwrap_or_else(|| job.name.clone());
-        let exports = exports(driver, target, &name, artifact).await?;
-        let published = registry.publish(&name, Record { exports, ..record }).await.map_err(Fault::internal)?;
+        let exports = export_model(driver, target, &name, artifact).await?;
+        let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
         crash::point("after-publish");
         report.model =
             Some(ModelIdentity { name: NullableField::Present(name.clone()), version: published.version.into(), ..unpublished });
         report.promotion =
-            promote::aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.scrutiny).await?;
+            promote::update_aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.analysis).await?;
     }
-    driver.finish(&report.result(driver, job, state)).await?;
-    Ok(Finish { result: report.result(driver, job, state), broken })
+    driver.finish_phase(&report.result(driver, job, state)).await?;
+    Ok(DriverOutput { result: report.result(driver, job, state), violation })
 }
 
 /// The maximum number of features listed in the job result.
-const MOST_NAMED: usize = 25;
+const MAX_LISTED_FEATURES: usize = 25;
 
 /// Returns the most important features, ranked by split gain or by absolute coefficient.
-fn largest(
-    schema: &Schema,
-    importances: Option<&BTreeMap<String, Importance>>,
+fn top_features(
+    schema: &EncodedSchema,
+    importances: Option<&BTreeMap<String, FeatureImportance>>,
     coefficients: Option<&BTreeMap<String, f64>>,
 ) -> Option<FeatureRanking> {
     // Skip hashed features, because a hash bucket cannot be traced back to a value.
@@ -477,20 +488,25 @@ fn largest(
     };
     all.retain(|(name, _)| !hashed.iter().any(|hashed| name.starts_with(hashed)));
     all.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
-    all.truncate(MOST_NAMED);
+    all.truncate(MAX_LISTED_FEATURES);
     Some(FeatureRanking { by, largest: all.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
 }
 
 /// Exports the model in the requested formats.
-async fn exports(driver: &Driver, target: &Publish, name: &str, artifact: &Artifact) -> Result<BTreeMap<String, Export>, Fault> {
+async fn export_model(
+    driver: &JobDriver,
+    target: &PublishSpec,
+    name: &str,
+    artifact: &ModelArtifact,
+) -> Result<BTreeMap<String, ExportedFile>, ExecutionError> {
     let mut out = BTreeMap::new();
     for format in &target.export {
-        let whole = artifact.clone();
+        let owned = artifact.clone();
         let written = match format {
-            ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&whole)),
+            ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&owned)),
         };
-        let bytes = written.await.map_err(|e| Fault::internal(format!("export the model: {e}")))??;
-        let export = driver.context.registry.export(name, format.name(), bytes.into()).await.map_err(Fault::internal)?;
+        let bytes = written.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
+        let export = driver.context.registry.export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
         out.insert(format.name().to_owned(), export);
     }
     Ok(out)

@@ -2,93 +2,113 @@
 //! to folds.
 
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::plan::Planned;
-use sheaf_dataflow::{group_folds, strata, times};
-use sheaf_job::features::Type;
-use sheaf_job::{GroupFolds, Job, Split, Strata, TimeSplit, written_time};
+use sheaf_dataflow::plan::DatasetPlan;
+use sheaf_dataflow::{group_folds, strata, time_quantiles};
+use sheaf_job::features::FeatureType;
+use sheaf_job::{GroupFolds, Job, SplitSpec, Stratification, TimeSplit, format_time};
 use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
 
-use super::{Driver, phases};
+use super::{JobDriver, phases};
 
 /// Returns the job with the data-dependent parts of its split resolved.
-pub async fn settle(driver: &mut Driver, job: &Job, planned: &Planned, dataset: &Dataset) -> Result<Job, Fault> {
-    let settled = match &job.split {
-        Some(Split::Time(split)) => by_time(driver, job, split, planned, dataset).await?,
-        Some(split @ Split::Random { strata: Some(strata), .. }) => {
-            by_class(driver, job, (split, strata), planned, dataset).await?
+pub async fn resolve_split(
+    driver: &mut JobDriver,
+    job: &Job,
+    planned: &DatasetPlan,
+    dataset: &Dataset,
+) -> Result<Job, ExecutionError> {
+    let resolved = match &job.split {
+        Some(SplitSpec::Time(split)) => resolve_time_split(driver, job, split, planned, dataset).await?,
+        Some(split @ SplitSpec::Random { strata: Some(strata), .. }) => {
+            resolve_stratified_split(driver, job, (split, strata), planned, dataset).await?
         }
-        Some(split) => by_group(driver, job, split, planned, dataset).await?,
+        Some(split) => resolve_group_folds(driver, job, split, planned, dataset).await?,
         None => return Ok(job.clone()),
     };
-    Ok(Job { split: Some(settled), ..job.clone() })
+    Ok(Job { split: Some(resolved), ..job.clone() })
 }
 
-async fn by_time(
-    driver: &mut Driver,
+async fn resolve_time_split(
+    driver: &mut JobDriver,
     job: &Job,
     split: &TimeSplit,
-    planned: &Planned,
+    planned: &DatasetPlan,
     dataset: &Dataset,
-) -> Result<Split, Fault> {
-    let settled = match driver.enter::<TimeSplit>("split", "by time").await? {
-        Some(settled) => settled,
+) -> Result<SplitSpec, ExecutionError> {
+    let resolved = match driver.enter_phase::<TimeSplit>("split", "by time").await? {
+        Some(resolved) => resolved,
         None => {
             let column = split.column.as_ref().or(job.columns.time.as_ref());
-            let request = times::look(column.map_or("", String::as_str), &planned.schema, &split.shares());
-            let found = phases::measure(driver, dataset, request.clone(), false).await?.0;
-            let dates = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == Type::Date);
-            let settled = TimeSplit { dates, ..split.clone() }.settle(&times::found(&request, found)?)?;
-            driver.finish(&settled).await?;
-            settled
+            let request = time_quantiles::quantiles_request(
+                column.map_or("", String::as_str),
+                &planned.schema,
+                &split.quantile_probabilities(),
+            );
+            let found = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+            let dates = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
+            let resolved = TimeSplit { dates, ..split.clone() }.resolve(&time_quantiles::read_quantiles(&request, found)?)?;
+            driver.finish_phase(&resolved).await?;
+            resolved
         }
     };
-    driver.show(Watch::Note(v1::Note { text: told(&settled) }));
-    Ok(Split::Time(settled))
+    driver.emit(Watch::Note(v1::Note { text: describe_time_split(&resolved) }));
+    Ok(SplitSpec::Time(resolved))
 }
 
-async fn by_class(
-    driver: &mut Driver,
+async fn resolve_stratified_split(
+    driver: &mut JobDriver,
     job: &Job,
-    (split, strata): (&Split, &Strata),
-    planned: &Planned,
+    (split, strata): (&SplitSpec, &Stratification),
+    planned: &DatasetPlan,
     dataset: &Dataset,
-) -> Result<Split, Fault> {
-    let Split::Random { test, validation, seed, folds, .. } = split else { return Ok(split.clone()) };
-    let cuts = match driver.enter::<Vec<strata::Cuts>>("split", "by class").await? {
+) -> Result<SplitSpec, ExecutionError> {
+    let SplitSpec::Random { test, validation, seed, folds, .. } = split else { return Ok(split.clone()) };
+    let cuts = match driver.enter_phase::<Vec<strata::ClassCuts>>("split", "by class").await? {
         Some(cuts) => cuts,
         None => {
             let column = strata.column.as_ref().or(job.columns.target.as_ref()).map_or("", String::as_str);
-            let request = strata::look(column, &planned.schema, seed.unwrap_or(job.seed), &shares(*test, *validation, *folds));
-            let found = phases::measure(driver, dataset, request.clone(), false).await?.0;
-            let cuts = strata::found(&request, found)?;
-            driver.finish(&cuts).await?;
+            let request = strata::cuts_request(
+                column,
+                &planned.schema,
+                seed.unwrap_or(job.seed),
+                &cumulative_fractions(*test, *validation, *folds),
+            );
+            let found = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+            let cuts = strata::read_cuts(&request, found)?;
+            driver.finish_phase(&cuts).await?;
             cuts
         }
     };
-    let strata = Some(Strata { cuts, ..strata.clone() });
-    Ok(Split::Random { test: *test, validation: *validation, seed: *seed, folds: *folds, strata, groups: Vec::new() })
+    let strata = Some(Stratification { cuts, ..strata.clone() });
+    Ok(SplitSpec::Random { test: *test, validation: *validation, seed: *seed, folds: *folds, strata, groups: Vec::new() })
 }
 
 /// Assigns groups to folds, if the job has both.
-async fn by_group(driver: &mut Driver, job: &Job, split: &Split, planned: &Planned, dataset: &Dataset) -> Result<Split, Fault> {
+async fn resolve_group_folds(
+    driver: &mut JobDriver,
+    job: &Job,
+    split: &SplitSpec,
+    planned: &DatasetPlan,
+    dataset: &Dataset,
+) -> Result<SplitSpec, ExecutionError> {
     let mut split = split.clone();
     let Some(column) = job.fold_group().filter(|_| job.folds().is_some()) else { return Ok(split) };
     // A job that was started by an older release has no such phase in its journal, and continues with hashed folds.
     if driver.journal.name(driver.phase).is_some_and(|name| name != "split") {
         return Ok(split);
     }
-    let assigned = match driver.enter::<GroupFolds>("split", "by group").await? {
+    let assigned = match driver.enter_phase::<GroupFolds>("split", "by group").await? {
         Some(assigned) => assigned,
         None => {
             let request = group_folds::count_request(job, column, &planned.schema);
-            let counted = phases::measure(driver, dataset, request, false).await?.0;
+            let counted = phases::run_algorithm(driver, dataset, request, false).await?.0;
             let assigned = group_folds::assign_groups(job, column, counted)?;
-            driver.finish(&assigned).await?;
+            driver.finish_phase(&assigned).await?;
             assigned
         }
     };
-    if let Split::Random { groups, .. } | Split::Column { groups, .. } = &mut split {
+    if let SplitSpec::Random { groups, .. } | SplitSpec::Column { groups, .. } = &mut split {
         *groups = assigned;
     }
     Ok(split)
@@ -96,33 +116,32 @@ async fn by_group(driver: &mut Driver, job: &Job, split: &Split, planned: &Plann
 
 /// Returns the cumulative row fractions at the end of the test split, the validation split, and every fold except the
 /// last.
-fn shares(test: f64, validation: f64, folds: Option<u32>) -> Vec<f64> {
-    let (measured, of) = (test + validation, folds.unwrap_or(1));
-    let fold = (1..of).map(|fold| measured + (1.0 - measured) * f64::from(fold) / f64::from(of));
-    [test, measured].into_iter().chain(fold).collect()
+fn cumulative_fractions(test: f64, validation: f64, folds: Option<u32>) -> Vec<f64> {
+    let (held_out, fold_count) = (test + validation, folds.unwrap_or(1));
+    let fold = (1..fold_count).map(|fold| held_out + (1.0 - held_out) * f64::from(fold) / f64::from(fold_count));
+    [test, held_out].into_iter().chain(fold).collect()
 }
 
 /// Returns a human-readable description of a job's resolved split.
-pub fn in_words(job: &Job) -> String {
+pub fn describe_split(job: &Job) -> String {
     let kind = match (&job.split, job.columns.query.as_ref().or(job.columns.group.as_ref())) {
         (None, _) => "none: all rows are used for training".to_owned(),
-        (Some(Split::Time(split)), _) => format!("by time: {}", told(split)),
-        (Some(Split::Column { column, .. }), _) => format!("by column {column}"),
-        (Some(Split::Random { strata: Some(_), .. }), _) => "at random, stratified by class".to_owned(),
-        (Some(Split::Random { .. }), Some(group)) => format!("at random, grouped by {group}"),
-        (Some(Split::Random { .. }), None) => "at random".to_owned(),
+        (Some(SplitSpec::Time(split)), _) => format!("by time: {}", describe_time_split(split)),
+        (Some(SplitSpec::Column { column, .. }), _) => format!("by column {column}"),
+        (Some(SplitSpec::Random { strata: Some(_), .. }), _) => "at random, stratified by class".to_owned(),
+        (Some(SplitSpec::Random { .. }), Some(group)) => format!("at random, grouped by {group}"),
+        (Some(SplitSpec::Random { .. }), None) => "at random".to_owned(),
     };
     kind + &job.folds().map(|folds| format!("; {folds} folds")).unwrap_or_default()
 }
 
 /// Returns a human-readable description of the boundaries of a time-based split.
-fn told(split: &TimeSplit) -> String {
+fn describe_time_split(split: &TimeSplit) -> String {
     let Some(bounds) = split.bounds else { return String::new() };
-    let mut text = format!("training uses rows before {}", written_time(split.round_up(bounds.train)));
-    for (name, is_there, [from, _]) in [("validation", &split.validation, bounds.validation), ("test", &split.test, bounds.test)]
-    {
-        if is_there.is_some() {
-            text.push_str(&format!(", {name} begins at {}", written_time(split.round_up(from))));
+    let mut text = format!("training uses rows before {}", format_time(split.round_up(bounds.train)));
+    for (name, length, [from, _]) in [("validation", &split.validation, bounds.validation), ("test", &split.test, bounds.test)] {
+        if length.is_some() {
+            text.push_str(&format!(", {name} begins at {}", format_time(split.round_up(from))));
         }
     }
     text

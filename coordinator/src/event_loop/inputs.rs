@@ -4,27 +4,27 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sheaf_cluster::Event;
-use sheaf_cluster::coverage::Block;
-use sheaf_cluster::id::{JobId, Stage, Step, Token, WorkerId};
+use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster::coverage::ShardBlock;
+use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster::stage::StagePlan;
-use sheaf_learn::algorithm::Report;
+use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::program::reduce_scatter::ExchangePlan;
 use sheaf_proto::v1;
-use sheaf_records::fault::Fault;
-use sheaf_records::work::Work;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::stage_spec::StageSpecification;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::KeyedPayload;
-use crate::account::Account;
-use crate::driver::checkpoint::Position;
-use crate::host::{Host, Product};
+use crate::driver::checkpoint::StagePosition;
+use crate::stage_aggregator::{StageAggregator, StageOutput};
+use crate::stage_timings::StageTimings;
 
 /// An input to the event loop.
 #[derive(Debug)]
-pub enum Input {
+pub enum LoopInput {
     /// An event that only concerns the scheduler state machine.
-    Event(Event),
+    Event(SchedulerEvent),
     /// A worker has connected.
     Joined {
         /// The worker's handshake message.
@@ -37,53 +37,53 @@ pub enum Input {
         reply: oneshot::Sender<WorkerId>,
     },
     /// A worker has pushed partials.
-    Blocks(Blocks),
+    Blocks(PushedPartials),
     /// A worker could not compute a shard.
     ShardFailed {
         /// The reporting worker.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The fencing token of the assignment.
-        token: Token,
+        token: FencingToken,
         /// The shard that failed.
         shard: u32,
         /// The error.
-        fault: Fault,
+        fault: ExecutionError,
     },
     /// A driver starts a stage.
-    OpenStage(Box<Opening>),
+    OpenStage(Box<StageLaunch>),
     /// The input of a stage's next step is ready.
     StepReady(Box<ReadyStep>),
     /// A stage has finished.
     StageDone {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The output of the stage.
-        product: Product,
+        product: StageOutput,
         /// The report of the last step.
-        report: Vec<Report>,
+        report: Vec<ProgressMetric>,
     },
     /// A stage has failed.
     StageFailed {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The error.
-        fault: Fault,
+        fault: ExecutionError,
     },
     /// A worker requests the input of a step.
-    FetchMessage {
+    FetchStepInput {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// Receives the step input, or `None` if the step is over.
         reply: oneshot::Sender<Option<Bytes>>,
     },
     /// A worker requests broadcast variables of a stage.
-    FetchChapters {
+    FetchBroadcastVariables {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The indices of the variables. The response may contain only a prefix of them, but at least one.
         range: Range<u32>,
         /// Whether large variables are referenced by content key instead of being sent inline.
@@ -96,15 +96,15 @@ pub enum Input {
     FetchPayload(String, oneshot::Sender<Option<Bytes>>),
     /// Provides the channel for starting and stopping drivers. It is sent once, when the coordinator becomes the
     /// leader.
-    Drivers(mpsc::UnboundedSender<DriverOrder>),
+    Drivers(mpsc::UnboundedSender<DriverCommand>),
     /// Requests the list of connected workers.
-    Workers(oneshot::Sender<Vec<v1::WorkerSummary>>),
+    ListWorkers(oneshot::Sender<Vec<v1::WorkerSummary>>),
     /// A worker's heartbeat, with its cache usage.
-    Beat(WorkerId, v1::Heartbeat),
+    Heartbeat(WorkerId, v1::Heartbeat),
     /// Requests a refresh of the gauges. The reply also shows that the loop is responsive.
-    Observe(oneshot::Sender<()>),
+    RefreshGauges(oneshot::Sender<()>),
     /// Requests the stage timings of a job.
-    Accounts(JobId, oneshot::Sender<Vec<(String, Account)>>),
+    GetTimings(JobId, oneshot::Sender<Vec<(String, StageTimings)>>),
     /// Requests the reason why a job is waiting.
     WhyWaiting(JobId, oneshot::Sender<Option<String>>),
 }
@@ -113,7 +113,7 @@ pub enum Input {
 #[derive(Debug)]
 pub struct ReadyStep {
     /// Its stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The number by which workers know this attempt.
     pub step: Step,
     /// The number of completed steps, which is lower if attempts were aborted.
@@ -127,7 +127,7 @@ pub struct ReadyStep {
     /// The serialized state before this step, if a checkpoint is due.
     pub state: Option<Vec<u8>>,
     /// The report of the step that has just been completed, if one has.
-    pub report: Option<Vec<Report>>,
+    pub report: Option<Vec<ProgressMetric>>,
 }
 
 /// A partial, or the result of a partition, as a worker has pushed it.
@@ -145,7 +145,7 @@ pub struct PushedValue {
 #[derive(Debug)]
 pub enum ValueLabel {
     /// A node of the reduction tree.
-    Block(Block),
+    Block(ShardBlock),
     /// Any range of shards, for an integer sum.
     Sum(Range<u32>),
     /// A partition of a reduce-scatter step.
@@ -154,15 +154,15 @@ pub enum ValueLabel {
 
 /// The partials that one worker pushed for one step.
 #[derive(Debug)]
-pub struct Blocks {
+pub struct PushedPartials {
     /// The sending worker.
     pub worker: WorkerId,
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The step.
     pub step: Step,
     /// The fencing token of the assignment.
-    pub token: Token,
+    pub token: FencingToken,
     /// The partials or results.
     pub blocks: Vec<PushedValue>,
     /// The times that the worker reports.
@@ -171,55 +171,55 @@ pub struct Blocks {
 
 /// A driver's request to start a stage.
 #[derive(Debug)]
-pub struct Opening {
+pub struct StageLaunch {
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The phase name shown to users.
     pub phase: String,
     /// Whether the stage may overlap with others of its phase. If so, its steps are not reported individually.
-    pub beside: bool,
+    pub is_concurrent: bool,
     /// The shards or tasks to distribute.
     pub plan: StagePlan,
     /// The document hash of the stage specification.
-    pub work: String,
+    pub spec_hash: String,
     /// The stage specification, which maps a shard to its source rows for error messages.
-    pub subject: Arc<Work>,
+    pub spec: Arc<StageSpecification>,
     /// The handle to the stage's aggregator thread.
-    pub host: Host,
+    pub aggregator: StageAggregator,
     /// The position to resume from, which the loop updates for checkpoints. `None` if the stage does not use
     /// checkpoints.
-    pub position: Option<watch::Sender<Position>>,
+    pub position: Option<watch::Sender<StagePosition>>,
     /// Receives the result of the stage.
-    pub reply: oneshot::Sender<Result<Ended, Fault>>,
+    pub reply: oneshot::Sender<Result<FinishedStage, ExecutionError>>,
 }
 
 /// A finished stage.
 #[derive(Debug, Clone)]
-pub struct Ended {
+pub struct FinishedStage {
     /// The output of the stage.
-    pub product: Product,
+    pub product: StageOutput,
     /// The number of completed steps.
     pub steps: u64,
     /// Reports of all steps.
-    pub reports: Vec<Vec<Report>>,
+    pub reports: Vec<Vec<ProgressMetric>>,
     /// The timings of the stage.
-    pub account: Account,
+    pub timings: StageTimings,
 }
 
 /// A command from the event loop to the driver supervisor.
 #[derive(Debug)]
-pub enum DriverOrder {
+pub enum DriverCommand {
     /// Starts a driver for the job.
     Start(JobId),
     /// Stops the job's driver and records the outcome.
-    Stop(JobId, Stop),
+    Stop(JobId, DriverStopReason),
 }
 
 /// The reason for stopping a driver.
 #[derive(Debug, Clone)]
-pub enum Stop {
+pub enum DriverStopReason {
     /// The job failed.
-    Fail(Fault),
+    Fail(ExecutionError),
     /// A user cancelled the job.
     Cancel,
 }
@@ -227,18 +227,18 @@ pub enum Stop {
 /// A handle for sending inputs to the event loop. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LoopHandle {
-    inputs: mpsc::UnboundedSender<Input>,
+    inputs: mpsc::UnboundedSender<LoopInput>,
 }
 
 impl LoopHandle {
     /// Sends an input. It is silently dropped if the coordinator has shut down.
-    pub fn send(&self, input: Input) {
+    pub fn send(&self, input: LoopInput) {
         let _ = self.inputs.send(input);
     }
 }
 
 /// Creates the handle and the input queue of an event loop.
-pub fn channel() -> (LoopHandle, mpsc::UnboundedReceiver<Input>) {
+pub fn channel() -> (LoopHandle, mpsc::UnboundedReceiver<LoopInput>) {
     let (inputs, inbox) = mpsc::unbounded_channel();
     (LoopHandle { inputs }, inbox)
 }

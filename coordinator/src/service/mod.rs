@@ -2,8 +2,8 @@
 
 pub mod jobs;
 pub mod nodes;
-pub mod pieces;
 pub mod queries;
+pub mod reassembly;
 pub mod schema_pool;
 pub mod triggers;
 pub mod workers;

@@ -3,70 +3,77 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::durable::{Entry, Reply};
+use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::Millis;
 use sheaf_proto::v1::{self, node_service_server::NodeService};
-use sheaf_runtime::auth::{Origin, Peer, Role};
-use sheaf_runtime::pki::{Authority, Enrolling, NodeRequest, Order, PkiError, TokenError};
+use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin, PeerRole};
+use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeRequest, PkiError, TokenError};
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use crate::context::{Context, now};
+use crate::context::{CoordinatorContext, now};
 
 /// Implements [`NodeService`] using the certificate authority and the Raft log.
-pub struct Nodes {
-    context: Context,
-    authority: Option<Arc<Authority>>,
-    life: Duration,
+pub struct NodeServiceImpl {
+    context: CoordinatorContext,
+    authority: Option<Arc<CertificateAuthority>>,
+    certificate_lifetime: Duration,
 }
 
-impl Nodes {
+impl NodeServiceImpl {
     /// Creates the service. Without `enrolling`, it issues no certificates.
-    pub fn new(context: Context, enrolling: Option<&Enrolling>) -> Result<Self, PkiError> {
-        let authority = enrolling.map(|e| Authority::open(&e.dir)).transpose()?.map(Arc::new);
-        Ok(Self { context, authority, life: enrolling.map_or(Duration::ZERO, |e| e.life) })
+    pub fn new(context: CoordinatorContext, enrolling: Option<&EnrollmentOptions>) -> Result<Self, PkiError> {
+        let authority = enrolling.map(|e| CertificateAuthority::open(&e.dir)).transpose()?.map(Arc::new);
+        Ok(Self { context, authority, certificate_lifetime: enrolling.map_or(Duration::ZERO, |e| e.lifetime) })
     }
 
-    fn authority(&self) -> Result<&Authority, Status> {
+    fn authority(&self) -> Result<&CertificateAuthority, Status> {
         self.authority.as_deref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator does not issue certificates; start it with --pki DIR, the directory created by `sheaf pki init`",
+                "this coordinator does not issue certificates; start it with --pki DIR, the directory created by `sheaf \
+                 pki init`",
             )
         })
     }
 
     /// Signs a certificate request and returns the certificate.
-    fn sign(&self, authority: &Authority, request: &NodeRequest, role: Role, name: String) -> Result<String, Status> {
-        let order = Order { role, name, hosts: Vec::new(), life: self.life };
-        authority.sign(request, &order).map_err(wrong)
+    fn sign(
+        &self,
+        authority: &CertificateAuthority,
+        request: &NodeRequest,
+        role: PeerRole,
+        name: String,
+    ) -> Result<String, Status> {
+        let order = CertificateSpec { role, name, hosts: Vec::new(), lifetime: self.certificate_lifetime };
+        authority.sign(request, &order).map_err(pki_status)
     }
 }
 
 #[tonic::async_trait]
-impl NodeService for Nodes {
+impl NodeService for NodeServiceImpl {
     async fn enroll_node(&self, request: Request<v1::EnrollNodeRequest>) -> Result<Response<v1::EnrollNodeResponse>, Status> {
-        let from = request.extensions().get::<Origin>().map_or_else(String::new, |o| o.address.clone());
+        let from = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |o| o.address.clone());
         let authority = self.authority()?;
-        let asked = request.into_inner();
-        let token = authority.verify_token(&asked.token).map_err(|error| {
+        let enrollment = request.into_inner();
+        let token = authority.verify_token(&enrollment.token).map_err(|error| {
             warn!(from, %error, "a node was not enrolled");
             match error {
                 TokenError::Malformed => Status::invalid_argument(error.to_string()),
                 _ => Status::permission_denied(error.to_string()),
             }
         })?;
-        let node = NodeRequest::read(&asked.request).map_err(wrong)?;
+        let node = NodeRequest::read(&enrollment.request).map_err(pki_status)?;
         // Sign before consuming the token, so that an invalid name does not use it up.
-        let certificate = self.sign(authority, &node, token.role(), asked.name.clone())?;
+        let certificate = self.sign(authority, &node, token.role(), enrollment.name.clone())?;
         let expires = Millis(u64::try_from(token.expires()).unwrap_or(0).saturating_mul(1000));
-        let entry = Entry::TokenUsed { token: token.digest(), key: node.key_digest(), expires, now: now() };
+        let entry = ClusterLogEntry::TokenUsed { token: token.digest(), key: node.key_digest(), expires, now: now() };
         match self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string()))? {
-            Reply::Rejected(reason) => {
+            LogEntryReply::Rejected(reason) => {
                 warn!(from, token = token.digest(), reason, "a node was not enrolled");
                 Err(Status::permission_denied(reason))
             }
-            Reply::Ok | Reply::Submitted { .. } => {
-                info!(from, name = asked.name, role = %token.role(), token = token.digest(), "node enrolled");
+            LogEntryReply::Ok | LogEntryReply::Submitted { .. } => {
+                info!(from, name = enrollment.name, role = %token.role(), token = token.digest(), "node enrolled");
                 Ok(Response::new(v1::EnrollNodeResponse { certificate, authority: authority.pem().to_owned() }))
             }
         }
@@ -78,16 +85,22 @@ impl NodeService for Nodes {
     ) -> Result<Response<v1::RenewCertificateResponse>, Status> {
         let authority = self.authority()?;
         let extensions = request.extensions();
-        let (Some(peer), Some(origin)) = (extensions.get::<Peer>().cloned(), extensions.get::<Origin>().cloned()) else {
-            return Err(Status::unauthenticated("renewal requires a connection that is authenticated with the current certificate"));
+        let (Some(peer), Some(origin)) =
+            (extensions.get::<AuthenticatedPeer>().cloned(), extensions.get::<ConnectionOrigin>().cloned())
+        else {
+            return Err(Status::unauthenticated(
+                "renewal requires a connection that is authenticated with the current certificate",
+            ));
         };
         let &[role] = peer.roles else {
-            return Err(Status::failed_precondition("loopback connections do not use certificates, so there is nothing to renew"));
+            return Err(Status::failed_precondition(
+                "loopback connections do not use certificates, so there is nothing to renew",
+            ));
         };
-        let node = NodeRequest::read(&request.into_inner().request).map_err(wrong)?;
+        let node = NodeRequest::read(&request.into_inner().request).map_err(pki_status)?;
         let certificate = self.sign(authority, &node, role, peer.name.clone())?;
         // Extend the connection's validity to that of the new certificate.
-        let until = i64::try_from(now().0 / 1000 + self.life.as_secs()).unwrap_or(i64::MAX);
+        let until = i64::try_from(now().0 / 1000 + self.certificate_lifetime.as_secs()).unwrap_or(i64::MAX);
         origin.validity.extend(until.min(authority.leaf().not_after));
         info!(name = peer.name, from = origin.address, "certificate renewed");
         Ok(Response::new(v1::RenewCertificateResponse { certificate, authority: authority.pem().to_owned() }))
@@ -95,9 +108,9 @@ impl NodeService for Nodes {
 }
 
 /// Converts a PKI error to a status: an invalid request is the client's error, and anything else is internal.
-fn wrong(error: PkiError) -> Status {
+fn pki_status(error: PkiError) -> Status {
     match error {
-        PkiError::Order(reason) => Status::invalid_argument(reason),
+        PkiError::InvalidRequest(reason) => Status::invalid_argument(reason),
         other => Status::internal(other.to_string()),
     }
 }

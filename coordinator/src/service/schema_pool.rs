@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_dataflow::schema_tasks::TASK_PROTOCOL;
-use sheaf_dataflow::stores::schema_workers::SchemaWorkers;
+use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
-use sheaf_runtime::metrics::{By, Count, Exposition, Level};
+use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry};
+use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
@@ -30,18 +30,18 @@ type Commands = mpsc::UnboundedSender<Result<v1::InferSchemasResponse, Status>>;
 /// The metrics of schema inference; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SchemaMetrics {
-    workers: Level,
-    bytes: Count,
-    tasks: By<Count>,
+    workers: GaugeMetric,
+    bytes: CounterMetric,
+    tasks: FixedLabelFamily<CounterMetric>,
 }
 
 impl SchemaMetrics {
-    pub(crate) fn new(e: &mut Exposition) -> Self {
+    pub(crate) fn new(e: &mut MetricsRegistry) -> Self {
         let outcomes = &["completed", "failed", "lost", "local"];
         Self {
-            workers: e.level("schema_inference_workers", "Workers that accept schema inference tasks"),
-            bytes: e.count("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
-            tasks: e.counts("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
+            workers: e.gauge("schema_inference_workers", "Workers that accept schema inference tasks"),
+            bytes: e.counter("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
+            tasks: e.counter_family("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
         }
     }
 }
@@ -213,7 +213,7 @@ impl SchemaWorkers for SchemaPool {
             let Some(mut attempt) = self.assign(kind, &task, &tried) else { break };
             tried.push(attempt.worker);
             let Ok(result) = (&mut attempt.result).await else {
-                self.metrics.tasks.of("lost").inc();
+                self.metrics.tasks.with_label("lost").inc();
                 losses += 1;
                 if losses == MAX_LOSSES {
                     return Err(format!(
@@ -224,13 +224,13 @@ impl SchemaWorkers for SchemaPool {
                 continue;
             };
             if result.error.is_none() {
-                self.metrics.tasks.of("completed").inc();
+                self.metrics.tasks.with_label("completed").inc();
                 return Ok(Some(result.output));
             }
-            self.metrics.tasks.of("failed").inc();
+            self.metrics.tasks.with_label("failed").inc();
             failures += usize::from(!result.is_worker_specific);
         }
-        self.metrics.tasks.of("local").inc();
+        self.metrics.tasks.with_label("local").inc();
         Ok(None)
     }
 }

@@ -3,30 +3,32 @@
 use std::sync::Arc;
 
 use sheaf_proto::v1::{self, trigger_service_server::TriggerService};
-use sheaf_records::fault::{Fault, Kind};
-use sheaf_records::trigger::Standing;
-use sheaf_runtime::auth::Peer;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::trigger::TriggerStatus;
+use sheaf_runtime::auth::AuthenticatedPeer;
 use tonic::{Request, Response, Status};
 
-use crate::duty::Triggers;
+use crate::background_tasks::TriggerManager;
 
 /// Implements [`TriggerService`]. Each change runs as a separate task, so that a client disconnect cannot interrupt it.
-pub struct TriggerDesk(pub Arc<Triggers>);
+pub struct TriggerServiceImpl(pub Arc<TriggerManager>);
 
 #[tonic::async_trait]
-impl TriggerService for TriggerDesk {
+impl TriggerService for TriggerServiceImpl {
     async fn put_trigger(&self, request: Request<v1::PutTriggerRequest>) -> Result<Response<v1::PutTriggerResponse>, Status> {
-        let by = request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default();
+        let by = request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default();
         let malformed = |e| Status::invalid_argument(format!("malformed trigger: {e}"));
         let trigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
         let template = serde_json::from_str(&request.get_ref().template).map_err(malformed)?;
         let triggers = Arc::clone(&self.0);
         let put = tokio::spawn(async move { triggers.put(trigger, &template, by).await }).await;
-        Ok(Response::new(v1::PutTriggerResponse { standing: written(&put.map_err(Fault::internal).flatten().map_err(status)?)? }))
+        Ok(Response::new(v1::PutTriggerResponse {
+            standing: serialize_status(&put.map_err(ExecutionError::internal).flatten().map_err(status)?)?,
+        }))
     }
 
     async fn list_triggers(&self, _: Request<v1::ListTriggersRequest>) -> Result<Response<v1::ListTriggersResponse>, Status> {
-        let standing = self.0.list().await.map_err(status)?.iter().map(written).collect::<Result<_, _>>()?;
+        let standing = self.0.list().await.map_err(status)?.iter().map(serialize_status).collect::<Result<_, _>>()?;
         Ok(Response::new(v1::ListTriggersResponse { standing }))
     }
 
@@ -35,10 +37,11 @@ impl TriggerService for TriggerDesk {
         request: Request<v1::RemoveTriggerRequest>,
     ) -> Result<Response<v1::RemoveTriggerResponse>, Status> {
         let (triggers, name) = (Arc::clone(&self.0), request.into_inner().name);
-        let unknown = Status::not_found(format!("trigger `{name:.100}` not found; run `sheaf triggers list` to list the triggers"));
+        let unknown =
+            Status::not_found(format!("trigger `{name:.100}` not found; run `sheaf triggers list` to list the triggers"));
         let removed = tokio::spawn(async move { triggers.remove(&name).await }).await;
         removed
-            .map_err(Fault::internal)
+            .map_err(ExecutionError::internal)
             .flatten()
             .map_err(status)?
             .then(|| Response::new(v1::RemoveTriggerResponse {}))
@@ -46,10 +49,14 @@ impl TriggerService for TriggerDesk {
     }
 }
 
-fn written(standing: &Standing) -> Result<String, Status> {
+fn serialize_status(standing: &TriggerStatus) -> Result<String, Status> {
     serde_json::to_string(standing).map_err(|e| Status::internal(e.to_string()))
 }
 
-fn status(fault: Fault) -> Status {
-    if fault.kind == Kind::Internal { Status::internal(fault.message) } else { Status::invalid_argument(fault.message) }
+fn status(fault: ExecutionError) -> Status {
+    if fault.kind == ExecutionErrorKind::Internal {
+        Status::internal(fault.message)
+    } else {
+        Status::invalid_argument(fault.message)
+    }
 }

@@ -5,68 +5,69 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sheaf_cluster::Event;
+use sheaf_cluster::SchedulerEvent;
 use sheaf_cluster::exchange::{ExchangeEvent, ExchangeMessage};
 use sheaf_cluster::id::{Step, WorkerId};
-use sheaf_proto::convert::{BlockOf, Missing, StageOf, TokenOf};
+use sheaf_proto::convert::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};
 use sheaf_proto::v1::{self, join_cluster_request::Report, worker_service_server::WorkerService};
-use sheaf_query::{Member, Scheduler, Signal};
-use sheaf_records::documents::part;
-use sheaf_records::fault::{Fault, Kind};
-use sheaf_runtime::auth::Origin;
+use sheaf_query::{QueryScheduler, QuerySignal, QueryWorker};
+use sheaf_records::documents::slice_clamped;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_runtime::auth::ConnectionOrigin;
 use sheaf_runtime::broadcast::is_transient_key;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::pieces::Pieces;
+use super::reassembly::PartialAssembler;
 use super::schema_pool::SchemaPool;
-use crate::context::{Context, stopping};
-use crate::event_loop::{Blocks, Input, LoopHandle, PushedValue, ValueLabel};
+use crate::context::{CoordinatorContext, stopping_status};
+use crate::event_loop::{LoopHandle, LoopInput, PushedPartials, PushedValue, ValueLabel};
 use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 
 /// The time without a further piece after which a partial no longer keeps other senders waiting.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// Implements [`WorkerService`] using the event loop.
-pub struct Workers {
+pub struct WorkerServiceImpl {
     /// The coordinator's shared state.
-    pub context: Context,
+    pub context: CoordinatorContext,
     /// The hash of the coordinator's kernel self-test. A worker with a different hash would not give bit-for-bit
     /// identical results.
     pub kernels: String,
     /// Reassembles partials that arrive in several pieces.
-    pub pieces: Pieces,
+    pub assembler: PartialAssembler,
     /// The workers that accept schema inference tasks.
     pub schema_pool: Arc<SchemaPool>,
 }
 
-impl Workers {
+impl WorkerServiceImpl {
     /// Waits until the merge queue has room for the partials that begin with this request.
     async fn admit(&self, request: &v1::PushBlocksRequest) -> Option<QueueTicket> {
         // Results of partitions are all kept until the step ends, so they must not wait for each other.
         let partials = request.blocks.iter().filter(|block| block.partition.is_none());
         let bytes =
             partials.fold(0, |bytes: u64, block| bytes.saturating_add(block.more).saturating_add(block.value.len() as u64));
-        if bytes <= SMALL_PARTIAL_BYTES as u64 || self.pieces.is_continued_by(request) {
+        if bytes <= SMALL_PARTIAL_BYTES as u64 || self.assembler.is_continued_by(request) {
             return None;
         }
-        let mut admission = std::pin::pin!(self.context.merging.admit(bytes));
+        let mut admission = std::pin::pin!(self.context.merge_pool.admit(bytes));
         loop {
             match tokio::time::timeout(STALLED_AFTER, &mut admission).await {
                 Ok(ticket) => return ticket,
-                Err(_) => self.pieces.release_stalled(STALLED_AFTER),
+                Err(_) => self.assembler.release_stalled(STALLED_AFTER),
             }
         }
     }
 
     async fn fetch_payload(&self, key: String, piece: Option<v1::Piece>) -> Result<v1::FetchDocumentResponse, Status> {
         let (reply, payload) = oneshot::channel();
-        self.context.events.send(Input::FetchPayload(key, reply));
-        let payload = payload.await.map_err(|_| stopping())?.ok_or_else(|| Status::not_found("the step is over"))?;
-        let document = part(&payload, piece.map_or(0..u64::MAX, |piece| piece.from..piece.from.saturating_add(piece.most)));
-        self.context.metrics.message_sent(document.len());
+        self.context.events.send(LoopInput::FetchPayload(key, reply));
+        let payload = payload.await.map_err(|_| stopping_status())?.ok_or_else(|| Status::not_found("the step is over"))?;
+        let document =
+            slice_clamped(&payload, piece.map_or(0..u64::MAX, |piece| piece.from..piece.from.saturating_add(piece.most)));
+        self.context.metrics.step_input_sent(document.len());
         Ok(v1::FetchDocumentResponse { document, size: payload.len() as u64 })
     }
 }
@@ -74,31 +75,32 @@ impl Workers {
 type Commands = Pin<Box<dyn Stream<Item = Result<v1::JoinClusterResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl WorkerService for Workers {
+impl WorkerService for WorkerServiceImpl {
     type JoinClusterStream = Commands;
 
     async fn join_cluster(&self, request: Request<Streaming<v1::JoinClusterRequest>>) -> Result<Response<Commands>, Status> {
-        self.context.accepting()?;
-        let address = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.address.clone());
+        self.context.check_accepting()?;
+        let address = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |origin| origin.address.clone());
         let mut reports = request.into_inner();
         let Some(Report::Hello(hello)) = reports.message().await?.and_then(|r| r.report) else {
             return Err(Status::invalid_argument("the first message from a worker must be a hello"));
         };
         if hello.kernels != self.kernels {
             return Err(Status::failed_precondition(format!(
-                "the worker's numerical kernels give different results than the coordinator's (self-test {} instead of {}); use the same build and a supported processor",
+                "the worker's numerical kernels give different results than the coordinator's (self-test {} instead of \
+                 {}); use the same build and a supported processor",
                 hello.kernels, self.kernels
             )));
         }
         let (commands, outgoing) = mpsc::unbounded_channel();
         let (reply, number) = oneshot::channel();
         let events = self.context.events.clone();
-        events.send(Input::Joined { hello, address, commands, reply });
+        events.send(LoopInput::Joined { hello, address, commands, reply });
         let worker = number.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let pieces = self.pieces.clone();
+        let pieces = self.assembler.clone();
         tokio::spawn(async move {
-            listen(worker, reports, events).await;
-            pieces.forget(worker.0);
+            forward_reports(worker, reports, events).await;
+            pieces.discard_worker(worker.0);
         });
         // End the stream at shutdown, or it would keep the coordinator from stopping.
         let outgoing = UnboundedReceiverStream::new(outgoing);
@@ -117,7 +119,7 @@ impl WorkerService for Workers {
         let documents = &self.context.documents;
         let document = match piece {
             // A worker that fetches pieces verifies the hash of the whole document itself.
-            Some(v1::Piece { from, most }) => documents.piece(&hash, from..from.saturating_add(most)).await,
+            Some(v1::Piece { from, most }) => documents.get_range(&hash, from..from.saturating_add(most)).await,
             None => documents.get_bytes(&hash).await.map(|document| (document, 0)),
         };
         let (document, size) = document.map_err(|fault| Status::internal(fault.message))?;
@@ -130,13 +132,13 @@ impl WorkerService for Workers {
         request: Request<v1::FetchMessageRequest>,
     ) -> Result<Response<v1::FetchMessageResponse>, Status> {
         let request = request.into_inner();
-        let StageOf(stage) = request.stage.try_into()?;
+        let DecodedStage(stage) = request.stage.try_into()?;
         let (reply, message) = oneshot::channel();
-        self.context.events.send(Input::FetchMessage { stage, step: Step(request.step), reply });
+        self.context.events.send(LoopInput::FetchStepInput { stage, step: Step(request.step), reply });
         let message = message.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
         let message = message.ok_or_else(|| Status::not_found("the step is over"))?;
         let (message, size) = match request.piece {
-            Some(v1::Piece { from, most }) => (part(&message, from..from.saturating_add(most)), message.len() as u64),
+            Some(v1::Piece { from, most }) => (slice_clamped(&message, from..from.saturating_add(most)), message.len() as u64),
             None => (message, 0),
         };
         Ok(Response::new(v1::FetchMessageResponse { message, size }))
@@ -147,13 +149,14 @@ impl WorkerService for Workers {
         request: Request<v1::FetchChaptersRequest>,
     ) -> Result<Response<v1::FetchChaptersResponse>, Status> {
         let request = request.into_inner();
-        let StageOf(stage) = request.stage.try_into()?;
+        let DecodedStage(stage) = request.stage.try_into()?;
         let (reply, chapters) = oneshot::channel();
         let (range, accepts_keys) = (request.from..request.to, request.accepts_keys);
-        self.context.events.send(Input::FetchChapters { stage, range, accepts_keys, reply });
+        self.context.events.send(LoopInput::FetchBroadcastVariables { stage, range, accepts_keys, reply });
         let chapters = chapters.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let chapters = chapters.ok_or_else(|| Status::not_found("the stage is over or does not have the requested broadcast variables"))?;
-        self.context.metrics.chapters_sent(chapters.chapters.iter().map(Bytes::len).sum());
+        let chapters =
+            chapters.ok_or_else(|| Status::not_found("the stage is over or does not have the requested broadcast variables"))?;
+        self.context.metrics.broadcast_variables_sent(chapters.chapters.iter().map(Bytes::len).sum());
         Ok(Response::new(chapters))
     }
 
@@ -163,17 +166,17 @@ impl WorkerService for Workers {
         &self,
         request: Request<v1::FollowQueriesRequest>,
     ) -> Result<Response<Self::FollowQueriesStream>, Status> {
-        self.context.accepting()?;
+        self.context.check_accepting()?;
         let v1::FollowQueriesRequest { name, threads, memory_bytes } = request.into_inner();
         let scheduler = self.context.queries.scheduler().clone();
-        let signals = scheduler.signals();
-        scheduler.joined(&name, Member { threads, memory: memory_bytes }).await;
-        let following = Following { name, scheduler };
+        let signals = scheduler.subscribe_signals();
+        scheduler.add_worker(&name, QueryWorker { threads, memory: memory_bytes }).await;
+        let membership = QueryEngineMembership { name, scheduler };
         let signals = tokio_stream::wrappers::BroadcastStream::new(signals).map(move |signal| {
             // The stream owns the membership, so the worker leaves the query engine when the stream is dropped.
-            let _member = &following;
+            let _member = &membership;
             // A lagging worker gets a signal to poll for tasks in place of the signals that it missed.
-            Ok(v1::FollowQueriesResponse { signal: Some(signal.map_or(wire_signal(Signal::Work), wire_signal)) })
+            Ok(v1::FollowQueriesResponse { signal: Some(signal.map_or(wire_signal(QuerySignal::TasksAvailable), wire_signal)) })
         });
         let until_closing = futures::StreamExt::take_until(signals, self.context.closing.clone().cancelled_owned());
         Ok(Response::new(Box::pin(until_closing)))
@@ -185,8 +188,8 @@ impl WorkerService for Workers {
     ) -> Result<Response<v1::LeaveQueriesResponse>, Status> {
         let name = request.into_inner().name;
         tokio::select! {
-            () = self.context.queries.scheduler().leaving(&name) => Ok(Response::new(v1::LeaveQueriesResponse {})),
-            () = self.context.closing.cancelled() => Err(stopping()),
+            () = self.context.queries.scheduler().drain_worker(&name) => Ok(Response::new(v1::LeaveQueriesResponse {})),
+            () = self.context.closing.cancelled() => Err(stopping_status()),
         }
     }
 
@@ -196,7 +199,7 @@ impl WorkerService for Workers {
         &self,
         request: Request<Streaming<v1::InferSchemasRequest>>,
     ) -> Result<Response<Self::InferSchemasStream>, Status> {
-        self.context.accepting()?;
+        self.context.check_accepting()?;
         let (commands, outgoing) = mpsc::unbounded_channel();
         Arc::clone(&self.schema_pool).accept(request.into_inner(), commands).await?;
         let outgoing = UnboundedReceiverStream::new(outgoing);
@@ -208,11 +211,11 @@ impl WorkerService for Workers {
         let request = request.into_inner();
         let ticket = self.admit(&request).await;
         let is_small = request.blocks.iter().map(|block| block.value.len()).sum::<usize>() <= SMALL_PARTIAL_BYTES;
-        let is_quick = is_small && !self.pieces.is_continued_by(&request);
-        let (pieces, events) = (self.pieces.clone(), self.context.events.clone());
+        let is_quick = is_small && !self.assembler.is_continued_by(&request);
+        let (pieces, events) = (self.assembler.clone(), self.context.events.clone());
         let receive = move || {
-            if let Some(request) = pieces.join(request, ticket)? {
-                events.send(Input::Blocks(blocks(request)?));
+            if let Some(request) = pieces.add_piece(request, ticket)? {
+                events.send(LoopInput::Blocks(decode_partials(request)?));
             }
             Ok::<(), Status>(())
         };
@@ -227,49 +230,49 @@ impl WorkerService for Workers {
 }
 
 /// A worker's membership in the query engine. Dropping it reports the worker as lost.
-struct Following {
+struct QueryEngineMembership {
     name: String,
-    scheduler: Scheduler,
+    scheduler: QueryScheduler,
 }
 
-impl Drop for Following {
+impl Drop for QueryEngineMembership {
     fn drop(&mut self) {
         let (name, scheduler) = (std::mem::take(&mut self.name), self.scheduler.clone());
-        tokio::spawn(async move { scheduler.lost(&name).await });
+        tokio::spawn(async move { scheduler.remove_worker(&name).await });
     }
 }
 
-fn wire_signal(signal: Signal) -> v1::follow_queries_response::Signal {
+fn wire_signal(signal: QuerySignal) -> v1::follow_queries_response::Signal {
     use v1::follow_queries_response::Signal as Wire;
     match signal {
-        Signal::Work => Wire::Work(v1::QueryWork {}),
-        Signal::Cancel(query) => Wire::Cancelled(query),
-        Signal::Ended(query) => Wire::Ended(query),
+        QuerySignal::TasksAvailable => Wire::Work(v1::QueryWork {}),
+        QuerySignal::Cancel(query) => Wire::Cancelled(query),
+        QuerySignal::Ended(query) => Wire::Ended(query),
     }
 }
 
-fn blocks(request: v1::PushBlocksRequest) -> Result<Blocks, Missing> {
-    let StageOf(stage) = request.stage.try_into()?;
-    let TokenOf(token) = request.token.try_into()?;
+fn decode_partials(request: v1::PushBlocksRequest) -> Result<PushedPartials, MissingFieldError> {
+    let DecodedStage(stage) = request.stage.try_into()?;
+    let DecodedToken(token) = request.token.try_into()?;
     let mut blocks = Vec::with_capacity(request.blocks.len());
     for value in request.blocks {
         let label = match (value.partition, value.range) {
             (Some(partition), _) => ValueLabel::Partition(partition),
             (None, Some(range)) => ValueLabel::Sum(range.start..range.end),
-            (None, None) => ValueLabel::Block(BlockOf::try_from(value.block)?.0),
+            (None, None) => ValueLabel::Block(DecodedBlock::try_from(value.block)?.0),
         };
         let digest = xxhash_rust::xxh3::xxh3_64_with_seed(&value.value, u64::from(value.present));
         blocks.push(PushedValue { label, value: value.present.then_some(value.value), digest });
     }
     let spent = request.spent.unwrap_or_default();
-    Ok(Blocks { worker: WorkerId(request.worker), stage, step: Step(request.step), token, blocks, spent })
+    Ok(PushedPartials { worker: WorkerId(request.worker), stage, step: Step(request.step), token, blocks, spent })
 }
 
 /// Forwards a worker's reports until its stream ends, and then reports the worker as lost.
-async fn listen(worker: WorkerId, mut reports: Streaming<v1::JoinClusterRequest>, events: LoopHandle) {
+async fn forward_reports(worker: WorkerId, mut reports: Streaming<v1::JoinClusterRequest>, events: LoopHandle) {
     let reason = loop {
         match reports.next().await {
-            Some(Ok(report)) => match report.report.map(|r| input(worker, r)) {
+            Some(Ok(report)) => match report.report.map(|r| decode_report(worker, r)) {
                 Some(Ok(input)) => events.send(input),
                 Some(Err(missing)) => break missing.to_string(),
                 None => break "it sent an empty report".to_owned(),
@@ -278,47 +281,51 @@ async fn listen(worker: WorkerId, mut reports: Streaming<v1::JoinClusterRequest>
             None => break "it closed its control stream".to_owned(),
         }
     };
-    events.send(Input::Event(Event::WorkerLost { worker, reason }));
+    events.send(LoopInput::Event(SchedulerEvent::WorkerLost { worker, reason }));
 }
 
-fn input(worker: WorkerId, report: Report) -> Result<Input, Missing> {
+fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingFieldError> {
     Ok(match report {
-        Report::Hello(_) => return Err(Missing("a valid report (the worker sent a second hello)")),
-        Report::Heartbeat(beat) => Input::Beat(worker, beat),
-        Report::Leaving(_) => Input::Event(Event::DrainRequested { worker }),
+        Report::Hello(_) => return Err(MissingFieldError("a valid report (the worker sent a second hello)")),
+        Report::Heartbeat(beat) => LoopInput::Heartbeat(worker, beat),
+        Report::Leaving(_) => LoopInput::Event(SchedulerEvent::DrainRequested { worker }),
         Report::Prepared(prepared) => {
-            let StageOf(stage) = prepared.stage.try_into()?;
-            let TokenOf(token) = prepared.token.try_into()?;
-            Input::Event(Event::Prepared { worker, stage, token })
+            let DecodedStage(stage) = prepared.stage.try_into()?;
+            let DecodedToken(token) = prepared.token.try_into()?;
+            LoopInput::Event(SchedulerEvent::Prepared { worker, stage, token })
         }
         Report::ShardFailed(failed) => {
             let kind = failed.kind();
-            let StageOf(stage) = failed.stage.try_into()?;
-            let TokenOf(token) = failed.token.try_into()?;
-            let fault = Fault { retry: failed.retry, own: failed.own, ..Fault::new(kind_of(kind), failed.message) };
-            Input::ShardFailed { worker, stage, token, shard: failed.shard, fault }
+            let DecodedStage(stage) = failed.stage.try_into()?;
+            let DecodedToken(token) = failed.token.try_into()?;
+            let fault = ExecutionError {
+                retry: failed.retry,
+                own: failed.own,
+                ..ExecutionError::new(decode_error_kind(kind), failed.message)
+            };
+            LoopInput::ShardFailed { worker, stage, token, shard: failed.shard, fault }
         }
         Report::ReduceFailed(failed) => {
-            let StageOf(stage) = failed.stage.try_into()?;
-            let TokenOf(token) = failed.token.try_into()?;
+            let DecodedStage(stage) = failed.stage.try_into()?;
+            let DecodedToken(token) = failed.token.try_into()?;
             let body = ExchangeEvent::Failed { worker, token, message: failed.message };
-            Input::Event(Event::Exchange(ExchangeMessage { stage, step: Step(failed.step), body }))
+            LoopInput::Event(SchedulerEvent::Exchange(ExchangeMessage { stage, step: Step(failed.step), body }))
         }
         Report::ShardsReturned(returned) => {
-            let StageOf(stage) = returned.stage.try_into()?;
-            let TokenOf(token) = returned.token.try_into()?;
+            let DecodedStage(stage) = returned.stage.try_into()?;
+            let DecodedToken(token) = returned.token.try_into()?;
             let ranges = returned.ranges.iter().map(|r| r.start..r.end).collect();
-            Input::Event(Event::ShardsReturned { worker, stage, token, ranges })
+            LoopInput::Event(SchedulerEvent::ShardsReturned { worker, stage, token, ranges })
         }
     })
 }
 
-fn kind_of(kind: v1::FailKind) -> Kind {
+fn decode_error_kind(kind: v1::FailKind) -> ExecutionErrorKind {
     match kind {
-        v1::FailKind::Job => Kind::Job,
-        v1::FailKind::Data => Kind::Data,
-        v1::FailKind::Limit => Kind::Limit,
-        v1::FailKind::Deadline => Kind::Deadline,
-        v1::FailKind::Unspecified | v1::FailKind::Internal => Kind::Internal,
+        v1::FailKind::Job => ExecutionErrorKind::Job,
+        v1::FailKind::Data => ExecutionErrorKind::Data,
+        v1::FailKind::Limit => ExecutionErrorKind::Limit,
+        v1::FailKind::Deadline => ExecutionErrorKind::Deadline,
+        v1::FailKind::Unspecified | v1::FailKind::Internal => ExecutionErrorKind::Internal,
     }
 }

@@ -1,20 +1,20 @@
 //! Baseline models, which metric thresholds and promotions compare against.
 
 use sheaf_job::{Job, JobError};
-use sheaf_records::artifact::Artifact;
-use sheaf_records::documents::Documents;
-use sheaf_records::fault::Fault;
-use sheaf_records::order::ModelId;
-use sheaf_records::registry::{Registry, RegistryError};
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ModelId;
+use sheaf_records::registry::{ModelRegistry, RegistryError};
 
-const PLACE: &str = "evaluate.limits";
+const ERROR_PATH: &str = "evaluate.limits";
 
 /// Returns the full reference of a baseline. A name without `@` is an alias of the model that the job publishes or
 /// evaluates.
 pub fn reference(job: &Job, name: &str) -> String {
     let published = job.publish.as_ref().and_then(|publish| publish.model.as_deref());
-    let own = published.or_else(|| job.model.as_ref()?.split('@').next()).unwrap_or(&job.name);
-    if name.contains('@') { name.to_owned() } else { format!("{own}@{name}") }
+    let model_name = published.or_else(|| job.model.as_ref()?.split('@').next()).unwrap_or(&job.name);
+    if name.contains('@') { name.to_owned() } else { format!("{model_name}@{name}") }
 }
 
 /// Loads a baseline model.
@@ -22,27 +22,33 @@ pub fn reference(job: &Job, name: &str) -> String {
 /// Returns `None` if an alias of the job's own model does not exist yet, because the first version has nothing to
 /// compare against.
 pub async fn find(
-    registry: &Registry,
-    documents: &Documents,
+    registry: &ModelRegistry,
+    documents: &DocumentStore,
     job: &Job,
     name: &str,
-) -> Result<Option<(ModelId, Artifact)>, Fault> {
+) -> Result<Option<(ModelId, ModelArtifact)>, ExecutionError> {
     let reference = reference(job, name);
     match registry.resolve(&reference).await {
-        Ok(record) => {
-            Ok(Some((ModelId::of(&reference, &record), Artifact::load(documents, &record.artifact, &record.sha256).await?)))
-        }
+        Ok(record) => Ok(Some((
+            ModelId::from_record(&reference, &record),
+            ModelArtifact::load(documents, &record.artifact, &record.sha256).await?,
+        ))),
         Err(RegistryError::NotFound(_)) if reference != name => Ok(None),
         Err(RegistryError::Store(fault)) => Err(fault),
-        Err(other) => Err(JobError::at(PLACE, other.to_string()).into()),
+        Err(other) => Err(JobError::at(ERROR_PATH, other.to_string()).into()),
     }
 }
 
 /// Checks that a baseline has the same classes as the job's model, or their indices, as imported models do.
-pub fn alike(model: &ModelId, theirs: &[String], own: &[String]) -> Result<(), JobError> {
-    if theirs == own || theirs.iter().cloned().eq((0..own.len()).map(|class| class.to_string())) {
+pub fn check_same_classes(model: &ModelId, baseline_classes: &[String], classes: &[String]) -> Result<(), JobError> {
+    if baseline_classes == classes || baseline_classes.iter().cloned().eq((0..classes.len()).map(|class| class.to_string())) {
         return Ok(());
     }
-    let message = format!("{} has the classes {}, but this model has {}", model.pinned(), theirs.join(", "), own.join(", "));
-    Err(JobError::at(PLACE, message).hint("use a numeric limit instead"))
+    let message = format!(
+        "{} has the classes {}, but this model has {}",
+        model.pinned_reference(),
+        baseline_classes.join(", "),
+        classes.join(", ")
+    );
+    Err(JobError::at(ERROR_PATH, message).hint("use a numeric limit instead"))
 }

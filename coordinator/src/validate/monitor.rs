@@ -1,29 +1,30 @@
 //! Validation of the `monitor` section against the task and the prepared columns.
 
-use sheaf_dataflow::error::DataError;
+use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::pipeline::ColumnUse;
-use sheaf_dataflow::plan::{Planned, plan};
-use sheaf_dataflow::rows::Rows;
-use sheaf_dataflow::score::Scorer;
-use sheaf_dataflow::session::create_session;
-use sheaf_job::{Bound, Job, JobError};
-use sheaf_learn::metrics::Metric;
-use sheaf_learn::model::Task;
-use sheaf_records::artifact::Artifact;
-use sheaf_records::fault::Fault;
-use sheaf_records::order::Existing;
-use sheaf_records::registry::Registry;
-use sheaf_score::watcher::{Watcher, is_watched};
+use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::score::ScorerSpec;
+use sheaf_job::{Job, JobError, MonitorThreshold};
+use sheaf_learn::metrics::MetricDefinition;
+use sheaf_learn::model::PredictionTask;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ExistingModelJob;
+use sheaf_records::registry::ModelRegistry;
+use sheaf_score::watcher::{DriftMonitor, is_monitored_type};
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
 
-use super::evaluation::{self, unsliceable};
-use super::{Sources, unknown_metric};
-use crate::driver::evaluated;
+use super::evaluation::{self, check_slice_column};
+use super::{ValidationSources, unknown_metric};
+use crate::driver::evaluation_view;
 
 /// Runs the checks that do not need a trained model.
-pub(super) fn check(job: &Job, task: Task, planned: &Planned) -> Result<(), Fault> {
+pub(super) fn check(job: &Job, task: PredictionTask, planned: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(monitor) = &job.monitor else { return Ok(()) };
-    let columns =
-        |bounds: &[Bound]| bounds.iter().flat_map(|bound| bound.columns.iter().chain(&bound.except)).cloned().collect::<Vec<_>>();
+    let columns = |bounds: &[MonitorThreshold]| {
+        bounds.iter().flat_map(|bound| bound.columns.iter().chain(&bound.except)).cloned().collect::<Vec<_>>()
+    };
     let named = [
         ("drift", columns(&monitor.drift)),
         ("fairness", columns(&monitor.fairness)),
@@ -32,38 +33,42 @@ pub(super) fn check(job: &Job, task: Task, planned: &Planned) -> Result<(), Faul
     ];
     let mut errors = Vec::new();
     for (key, columns) in named {
-        errors.extend(columns.iter().filter_map(|column| unsliceable(format!("monitor.{key}"), column, planned)));
+        errors.extend(columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, planned)));
     }
-    let gives: &[&str] = match task {
-        Task::Binary => &["prediction", "probability"],
-        Task::Multiclass => &["prediction", "probability_CLASS"],
-        Task::Cluster => &["cluster", "distance"],
+    let outputs: &[&str] = match task {
+        PredictionTask::Binary => &["prediction", "probability"],
+        PredictionTask::Multiclass => &["prediction", "probability_CLASS"],
+        PredictionTask::Cluster => &["cluster", "distance"],
         _ => &["prediction"],
     };
-    let is_given = |name: &str| gives.contains(&name) || (task == Task::Multiclass && name.starts_with("probability_"));
-    for name in columns(&monitor.prediction).iter().filter(|name| !is_given(name)) {
+    let is_output =
+        |name: &str| outputs.contains(&name) || (task == PredictionTask::Multiclass && name.starts_with("probability_"));
+    for name in columns(&monitor.prediction).iter().filter(|name| !is_output(name)) {
         errors.push(
             JobError::at("monitor.prediction", format!("the model has no output column `{name}`"))
-                .hint(format!("its outputs are {}", gives.join(" and "))),
+                .hint(format!("its outputs are {}", outputs.join(" and "))),
         );
     }
     let unknown = monitor
         .quality
         .iter()
-        .filter(|bound| job.evaluate.is_built_in(&bound.metric) && Metric::parse(task, &bound.metric).is_err());
+        .filter(|bound| job.evaluate.is_built_in(&bound.metric) && MetricDefinition::parse(task, &bound.metric).is_err());
     errors.extend(unknown.map(|bound| unknown_metric("monitor.quality".to_owned(), &bound.metric, task)));
-    if task != Task::Binary && !monitor.fairness.is_empty() {
-        let error = JobError::at("monitor.fairness", format!("`fairness` requires binary classification, but the task is {}", task.name()));
+    if task != PredictionTask::Binary && !monitor.fairness.is_empty() {
+        let error = JobError::at(
+            "monitor.fairness",
+            format!("`fairness` requires binary classification, but the task is {}", task.name()),
+        );
         errors.push(error.hint("use `slices` to monitor any model by group"));
     }
-    if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
+    if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
 }
 
 /// Checks that drift thresholds name only columns that the model reads as numeric or categorical features.
-pub(super) fn check_read(job: &Job, columns: &[ColumnUse]) -> Result<(), JobError> {
+pub(super) fn check_drift_columns(job: &Job, columns: &[ColumnUse]) -> Result<(), JobError> {
     let is_read = |name: &String| {
         columns.iter().any(|column| {
-            column.name == *name && column.used && super::sections::is_feature(column) && is_watched(&column.data_type)
+            column.name == *name && column.used && super::sections::is_feature(column) && is_monitored_type(&column.data_type)
         })
     };
     let unread =
@@ -75,44 +80,50 @@ pub(super) fn check_read(job: &Job, columns: &[ColumnUse]) -> Result<(), JobErro
 }
 
 /// Validates a job that monitors an existing model.
-pub(super) async fn check_look(
-    sources: &Sources<'_>,
-    existing: &Existing,
-    artifact: &Artifact,
-    planned: &Planned,
-) -> Result<(), Fault> {
+pub(super) async fn check_monitoring_job(
+    sources: &ValidationSources<'_>,
+    existing: &ExistingModelJob,
+    artifact: &ModelArtifact,
+    planned: &DatasetPlan,
+) -> Result<(), ExecutionError> {
     let (task, session) = (artifact.model.task(), create_session(sources.stores, planned.now_ns));
     check(&existing.job, task, planned)?;
-    let (_, rows) = watched(sources.registry, existing, artifact, planned).await?;
+    let (_, rows) = open_monitor(sources.registry, existing, artifact, planned).await?;
     rows.compile(planned.schema.clone(), &session)?;
-    let Some(job) = labelled(existing, artifact, planned)? else { return Ok(()) };
+    let Some(job) = labeled_job(existing, artifact, planned)? else { return Ok(()) };
     let planned = plan(&job, sources.stores, planned.now_ns).await.map_err(|error| match error {
         DataError::Job(error) if !error.path.starts_with("tables.") => {
-            let wanted = job.columns.key.iter().chain(&job.columns.target).cloned().collect::<Vec<_>>().join(", ");
-            JobError::at("monitor.labels", error.message).hint(format!("the labels table must have the columns {wanted}")).into()
+            let required = job.columns.key.iter().chain(&job.columns.target).cloned().collect::<Vec<_>>().join(", ");
+            JobError::at("monitor.labels", error.message)
+                .hint(format!("the labels table must have the columns {required}"))
+                .into()
         }
-        other => Fault::from(other),
+        other => ExecutionError::from(other),
     })?;
-    evaluated(&job, artifact, true).compile(planned.schema.clone(), &session)?;
+    evaluation_view(&job, artifact, true).compile(planned.schema.clone(), &session)?;
     evaluation::check(sources, &job, task, &planned).await
 }
 
 /// Returns the monitor of a monitoring job, and the scoring operation that collects its counts.
-pub async fn watched(
-    registry: &Registry,
-    existing: &Existing,
-    artifact: &Artifact,
-    planned: &Planned,
-) -> Result<(Watcher, Rows), Fault> {
-    let record = registry.resolve(&existing.model.pinned()).await?;
-    let watcher = Watcher::open(registry, &record, artifact, existing.job.monitor.as_deref()).await?;
-    let scorer =
-        Scorer::new(artifact.pipeline.clone(), artifact.model.clone()).watching(Some(watcher.watch.clone()), &planned.schema);
-    Ok((watcher, Rows::Scores(Box::new(scorer))))
+pub async fn open_monitor(
+    registry: &ModelRegistry,
+    existing: &ExistingModelJob,
+    artifact: &ModelArtifact,
+    planned: &DatasetPlan,
+) -> Result<(DriftMonitor, OutputRows), ExecutionError> {
+    let record = registry.resolve(&existing.model.pinned_reference()).await?;
+    let watcher = DriftMonitor::open(registry, &record, artifact, existing.job.monitor.as_deref()).await?;
+    let scorer = ScorerSpec::new(artifact.pipeline.clone(), artifact.model.clone())
+        .with_monitoring(Some(watcher.watch.clone()), &planned.schema);
+    Ok((watcher, OutputRows::Scores(Box::new(scorer))))
 }
 
 /// Returns the job restricted to its labeled rows, or `None` if there can be no labels.
-pub fn labelled(existing: &Existing, artifact: &Artifact, planned: &Planned) -> Result<Option<Job>, JobError> {
+pub fn labeled_job(
+    existing: &ExistingModelJob,
+    artifact: &ModelArtifact,
+    planned: &DatasetPlan,
+) -> Result<Option<Job>, JobError> {
     let columns: Vec<&str> = planned.schema.fields().iter().map(|field| field.name().as_str()).collect();
-    Ok(existing.labelled(&columns)?.filter(|_| artifact.pipeline.target.is_some()))
+    Ok(existing.labeled_rows_job(&columns)?.filter(|_| artifact.pipeline.target.is_some()))
 }

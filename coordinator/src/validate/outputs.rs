@@ -6,24 +6,29 @@
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use sheaf_dataflow::session::create_session;
-use sheaf_job::{Details, Job, JobError, PredictSection};
-use sheaf_learn::model::Task;
-use sheaf_records::artifact::Artifact;
-use sheaf_records::fault::Fault;
-use sheaf_records::order::{Existing, of_section, writer};
-use sheaf_records::output::Target;
+use sheaf_job::{Job, JobError, PredictSection, PredictionDetails};
+use sheaf_learn::model::PredictionTask;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::{ExistingModelJob, output_owner, predict_request_for_section};
+use sheaf_records::output::OutputTarget;
+use sheaf_sql::session::create_session;
 
-use super::{Plan, Sources, task_of};
+use super::{ValidatedJobPlan, ValidationSources, task_of};
 
 /// Checks every output of a planned job.
-pub async fn check(sources: &Sources<'_>, job: &Job, plan: &Plan, now_ns: i64) -> Result<(), Fault> {
+pub async fn check(
+    sources: &ValidationSources<'_>,
+    job: &Job,
+    plan: &ValidatedJobPlan,
+    now_ns: i64,
+) -> Result<(), ExecutionError> {
     let job = plan.existing.as_ref().map_or(job, |existing| &existing.job);
-    let stage = |to: &String, section: &str| Target {
+    let stage = |to: &String, section: &str| OutputTarget {
         to: to.clone(),
         mode: job.write.mode,
         format: job.write.format,
-        writer: writer(job, section),
+        writer: output_owner(job, section),
         token: String::new(),
     };
     let mut outputs = Vec::new();
@@ -36,7 +41,7 @@ pub async fn check(sources: &Sources<'_>, job: &Job, plan: &Plan, now_ns: i64) -
         outputs.push(("write.features", stage(to, "features"), (Arc::new(Schema::new(carried)), false)));
     }
     if let (Some(section), Some(rows)) = (&job.predict, &plan.scored_schema) {
-        let target = Target { mode: section.mode, format: section.format, ..stage(&section.to, "predict") };
+        let target = OutputTarget { mode: section.mode, format: section.format, ..stage(&section.to, "predict") };
         if target.is_delta_table(sources.stores).await? {
             let columns = match &plan.existing {
                 Some(existing) => (columns_of_existing_model(sources, existing, section, rows, now_ns).await?, true),
@@ -53,36 +58,36 @@ pub async fn check(sources: &Sources<'_>, job: &Job, plan: &Plan, now_ns: i64) -
             Err(fault) => errors.extend(fault.errors.into_iter().map(|error| JobError { path: path.to_owned(), ..error })),
         }
     }
-    if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
+    if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
 }
 
 async fn columns_of_existing_model(
-    sources: &Sources<'_>,
-    existing: &Existing,
+    sources: &ValidationSources<'_>,
+    existing: &ExistingModelJob,
     section: &PredictSection,
     rows: &SchemaRef,
     now_ns: i64,
-) -> Result<SchemaRef, Fault> {
-    let artifact = Artifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
-    let order = of_section(&existing.job, section, existing.model.clone())?;
+) -> Result<SchemaRef, ExecutionError> {
+    let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
+    let order = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = create_session(sources.stores, now_ns);
-    Ok(sheaf_score::rows(artifact, &order, None, rows).compile(Arc::clone(rows), &session)?.schema())
+    Ok(sheaf_score::scored_output(artifact, &order, None, rows).compile(Arc::clone(rows), &session)?.schema())
 }
 
 /// Returns the columns that the job's model will write, as far as they are known before training, and whether these are all.
 fn columns_before_training(job: &Job, section: &PredictSection, rows: &Schema) -> (SchemaRef, bool) {
     // The type of a predicted class is decided when the target is fitted.
     let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
-        Some(Task::Regression | Task::Ranking) => (vec![("prediction", DataType::Float64)], true),
-        Some(Task::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
-        Some(Task::Multiclass) => (vec![("prediction", DataType::Null)], false),
-        Some(Task::Anomaly) => (vec![("prediction", DataType::Float64)], false),
-        Some(Task::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], true),
+        Some(PredictionTask::Regression | PredictionTask::Ranking) => (vec![("prediction", DataType::Float64)], true),
+        Some(PredictionTask::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
+        Some(PredictionTask::Multiclass) => (vec![("prediction", DataType::Null)], false),
+        Some(PredictionTask::Anomaly) => (vec![("prediction", DataType::Float64)], false),
+        Some(PredictionTask::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], true),
         None => (Vec::new(), false),
     };
     let mut fields = select(rows, job.columns.key.iter().chain(&section.keep));
     fields.extend(outputs.into_iter().map(|(name, data_type)| Field::new(name, data_type, true)));
-    (Arc::new(Schema::new(fields)), is_complete && section.details == Details::default())
+    (Arc::new(Schema::new(fields)), is_complete && section.details == PredictionDetails::default())
 }
 
 /// Returns the named columns that the rows have, each once.

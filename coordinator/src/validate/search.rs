@@ -2,35 +2,38 @@
 //!
 //! Every learner must be compatible with the columns, as must every listed value and range endpoint of a feature step.
 
-use sheaf_dataflow::pipeline::Fitting;
-use sheaf_dataflow::plan::Planned;
-use sheaf_job::{Job, JobError, MOST_TRIALS};
-use sheaf_learn::search::Candidate;
-use sheaf_records::fault::Fault;
+use sheaf_dataflow::pipeline::PipelineFitter;
+use sheaf_dataflow::plan::DatasetPlan;
+use sheaf_job::{Job, JobError, MAX_TRIALS};
+use sheaf_learn::search::SearchCandidate;
+use sheaf_records::error::ExecutionError;
 
-use super::{static_errors, unfit};
+use super::{check_features, static_errors};
 
 /// Checks the search of a job, if it has one.
-pub fn check(job: &Job, planned: &Planned) -> Result<(), Fault> {
+pub fn check(job: &Job, planned: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(tune) = &job.tune else { return Ok(()) };
-    if job.train.is_none() || tune.learners.is_empty() || !(1..=MOST_TRIALS).contains(&tune.trials) {
-        return Err(JobError::at("tune", format!("a search requires a learner and between 1 and {MOST_TRIALS} trials")).into());
+    if job.train.is_none() || tune.learners.is_empty() || !(1..=MAX_TRIALS).contains(&tune.trials) {
+        return Err(JobError::at("tune", format!("a search requires a learner and between 1 and {MAX_TRIALS} trials")).into());
     }
-    let refusal = |candidate: &Candidate, place: String| {
+    let check_candidate = |candidate: &SearchCandidate, path: String| {
         // An invalid combination of values is not an error here. It becomes a failed trial.
-        let own = job.of_candidate(candidate).ok()?;
-        let of_features = || {
-            Fitting::new(&own, &planned.schema).map_or_else(|errors| errors.into_iter().next(), |fitting| unfit(&own, &fitting))
+        let trial_job = job.with_candidate(candidate).ok()?;
+        let feature_error = || {
+            PipelineFitter::new(&trial_job, &planned.schema)
+                .map_or_else(|errors| errors.into_iter().next(), |fitting| check_features(&trial_job, &fitting))
         };
-        let error = static_errors(&own).into_iter().next().or_else(of_features)?;
-        Some(JobError { path: place, ..error })
+        let error = static_errors(&trial_job).into_iter().next().or_else(feature_error)?;
+        Some(JobError { path, ..error })
     };
-    let alone = |learner: usize| Candidate { learner, ..Candidate::default() };
+    let with_defaults = |learner: usize| SearchCandidate { learner, ..SearchCandidate::default() };
     let mut errors: Vec<JobError> =
-        (0..tune.learners.len()).filter_map(|at| refusal(&alone(at), format!("train[{at}]"))).collect();
+        (0..tune.learners.len()).filter_map(|at| check_candidate(&with_defaults(at), format!("train[{at}]"))).collect();
     for (at, axis) in tune.space.iter().enumerate().filter(|(_, axis)| axis.path.starts_with("features.")) {
-        let mut values = axis.domain.corners().into_iter();
-        errors.extend(values.find_map(|value| refusal(&alone(0).with(axis, value), format!("tune.space[{at}]"))));
+        let mut values = axis.domain.boundary_values().into_iter();
+        errors.extend(
+            values.find_map(|value| check_candidate(&with_defaults(0).with_value(axis, value), format!("tune.space[{at}]"))),
+        );
     }
-    if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
+    if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
 }

@@ -4,18 +4,18 @@
 
 use std::ops::Range;
 
-use crate::coverage::Block;
+use crate::coverage::ShardBlock;
 use crate::durable::FailKind;
 use crate::exchange::{ExchangeCommand, ExchangeMessage};
-use crate::id::{JobId, Stage, Step, Token, WorkerId};
-use crate::note::Note;
+use crate::id::{FencingToken, JobId, StageId, Step, WorkerId};
+use crate::note::SchedulingNote;
 
 /// An action for the leader to execute.
 ///
 /// No command is addressed to a worker that the scheduler considers lost, except the [`Disconnect`](Self::Disconnect)
 /// that removes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum SchedulerCommand {
     /// Logs `JobStarted`, then starts the job's driver.
     StartJob {
         /// The job to start.
@@ -31,7 +31,7 @@ pub enum Command {
         /// The error message for the user.
         message: String,
         /// The shard that caused the failure, if any. The coordinator adds its file and rows to the message.
-        shard: Option<(Stage, u32)>,
+        shard: Option<(StageId, u32)>,
     },
     /// Stops the driver, logs `JobEnded` as canceled, and then reports [`JobEnded`](crate::SchedulerEvent::JobEnded).
     CancelJob {
@@ -47,9 +47,9 @@ pub enum Command {
         /// The recipient.
         worker: WorkerId,
         /// The stage to open.
-        stage: Stage,
+        stage: StageId,
         /// Fencing token.
-        token: Token,
+        token: FencingToken,
         /// The shards to preload, as ascending disjoint ranges. Empty if the worker has nothing to preload.
         prepare: Vec<Range<u32>>,
     },
@@ -62,11 +62,11 @@ pub enum Command {
         /// The recipient.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The fencing token. The worker returns it with every block and failure of this assignment.
-        token: Token,
+        token: FencingToken,
         /// The shards to compute, as ascending disjoint ranges with adjacent ones merged.
         ranges: Vec<Range<u32>>,
     },
@@ -75,45 +75,45 @@ pub enum Command {
         /// The recipient.
         worker: WorkerId,
         /// The stage to close.
-        stage: Stage,
+        stage: StageId,
     },
     /// Passes the block that has just arrived to the step's merger.
     Accept {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The block.
-        block: Block,
+        block: ShardBlock,
     },
     /// Discards the block that has just arrived.
-    Refuse {
+    Reject {
         /// The sender.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The block.
-        block: Block,
+        block: ShardBlock,
         /// The reason for the rejection.
         reason: String,
     },
     /// Like [`Self::Accept`], for an integer sum.
     AcceptSum {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The shards that it covers.
         range: Range<u32>,
     },
     /// Like [`Self::Reject`], for an integer sum.
-    RefuseSum {
+    RejectSum {
         /// The sender.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The shards that it covers.
@@ -127,12 +127,12 @@ pub enum Command {
     /// the algorithm's state.
     CompleteStep {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
     },
     /// Records a scheduling note in the job's log.
-    Note(Note),
+    Note(SchedulingNote),
     /// Closes the streams of a worker that the scheduler considers lost.
     Disconnect {
         /// The worker to disconnect.

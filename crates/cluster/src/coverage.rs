@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 ///
 /// It covers shards `[index << level, (index + 1) << level)`, truncated to the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Block {
+pub struct ShardBlock {
     /// Height; 0 is a single shard.
     pub level: u32,
     /// Position among the blocks of its level.
     pub index: u32,
 }
 
-impl Block {
+impl ShardBlock {
     /// Returns the shards that the block covers in a dataset of `shards` shards, or an empty range if it lies outside.
     ///
     /// Any `level` is handled without overflow, because blocks are received over the network.
@@ -33,28 +33,28 @@ impl Block {
     }
 
     /// Returns whether the block is a node of the tree over `shards` shards and covers at least one of them.
-    pub fn fits(self, shards: u32) -> bool {
-        self.level <= height(shards) && !self.range(shards).is_empty()
+    pub fn is_valid_for(self, shards: u32) -> bool {
+        self.level <= tree_height(shards) && !self.range(shards).is_empty()
     }
 }
 
 /// Returns the level of the root of a tree with `shards` leaves.
-fn height(shards: u32) -> u32 {
+fn tree_height(shards: u32) -> u32 {
     u64::from(shards.max(1)).next_power_of_two().trailing_zeros()
 }
 
 /// Returns the fewest blocks that exactly cover `range`, in ascending order, in the tree with `shards` leaves.
-pub fn cover(range: Range<u32>, shards: u32) -> Vec<Block> {
+pub fn covering_blocks(range: Range<u32>, shards: u32) -> Vec<ShardBlock> {
     let mut blocks = Vec::new();
     let mut at = range.start;
     let end = range.end.min(shards);
     while at < end {
-        let mut level = if at == 0 { height(shards) } else { at.trailing_zeros().min(height(shards)) };
+        let mut level = if at == 0 { tree_height(shards) } else { at.trailing_zeros().min(tree_height(shards)) };
         // Shrink the largest aligned block until it fits. The loop terminates because a level-0 block is one shard.
-        while (Block { level, index: shifted(at, level) }).range(shards).end > end {
+        while (ShardBlock { level, index: block_index(at, level) }).range(shards).end > end {
             level -= 1;
         }
-        let block = Block { level, index: shifted(at, level) };
+        let block = ShardBlock { level, index: block_index(at, level) };
         at = block.range(shards).end;
         blocks.push(block);
     }
@@ -62,13 +62,13 @@ pub fn cover(range: Range<u32>, shards: u32) -> Vec<Block> {
 }
 
 /// Returns the index of the block at `level` that contains shard `at`.
-fn shifted(at: u32, level: u32) -> u32 {
+fn block_index(at: u32, level: u32) -> u32 {
     (u64::from(at) >> level) as u32
 }
 
 /// The result of inserting a block into a [`ShardCoverage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Insert {
+pub enum CoverageResult {
     /// None of its shards were covered yet, so the block is accepted.
     Fresh,
     /// The same block was already accepted with the same digest.
@@ -81,17 +81,17 @@ pub enum Insert {
 
 /// The accepted shards of one step, as disjoint ranges with the digest of each partial.
 #[derive(Debug, Clone, Default)]
-pub struct Coverage {
+pub struct ShardCoverage {
     shards: u32,
     covered: u32,
     /// The end and the digest of each accepted range, keyed by its first shard.
-    taken: BTreeMap<u32, (u32, u64)>,
+    accepted: BTreeMap<u32, (u32, u64)>,
 }
 
-impl Coverage {
+impl ShardCoverage {
     /// Creates an empty coverage set for a step with `shards` shards.
     pub fn new(shards: u32) -> Self {
-        Self { shards, covered: 0, taken: BTreeMap::new() }
+        Self { shards, covered: 0, accepted: BTreeMap::new() }
     }
 
     /// Returns the number of covered shards.
@@ -106,33 +106,33 @@ impl Coverage {
 
     /// Returns whether `shard` is covered.
     pub fn contains(&self, shard: u32) -> bool {
-        self.taken.range(..=shard).next_back().is_some_and(|(_, (end, _))| shard < *end)
+        self.accepted.range(..=shard).next_back().is_some_and(|(_, (end, _))| shard < *end)
     }
 
     /// Returns the result that [`insert`](Self::insert) would give, without changing the set.
     ///
     /// Blocks are compared by their range. Blocks of different levels that cover the same shards are equal, because the
     /// leaves beyond the end of the dataset are empty.
-    pub fn check(&self, range: Range<u32>, digest: u64) -> Insert {
-        match self.taken.range(..range.end).next_back() {
-            Some((start, (end, known))) if *start == range.start && *end == range.end => {
-                if *known == digest {
-                    Insert::Repeated
+    pub fn check(&self, range: Range<u32>, digest: u64) -> CoverageResult {
+        match self.accepted.range(..range.end).next_back() {
+            Some((start, (end, accepted_digest))) if *start == range.start && *end == range.end => {
+                if *accepted_digest == digest {
+                    CoverageResult::Repeated
                 } else {
-                    Insert::Differs
+                    CoverageResult::Differs
                 }
             }
-            Some((_, (end, _))) if *end > range.start => Insert::Overlaps,
-            _ => Insert::Fresh,
+            Some((_, (end, _))) if *end > range.start => CoverageResult::Overlaps,
+            _ => CoverageResult::Fresh,
         }
     }
 
     /// Adds `range` if none of its shards are covered yet. `range` must be non-empty and within the dataset.
-    pub fn insert(&mut self, range: Range<u32>, digest: u64) -> Insert {
+    pub fn insert(&mut self, range: Range<u32>, digest: u64) -> CoverageResult {
         let verdict = self.check(range.clone(), digest);
-        if verdict == Insert::Fresh {
+        if verdict == CoverageResult::Fresh {
             self.covered += range.end - range.start;
-            self.taken.insert(range.start, (range.end, digest));
+            self.accepted.insert(range.start, (range.end, digest));
         }
         verdict
     }
@@ -140,9 +140,9 @@ impl Coverage {
     /// Returns the uncovered parts of `range` in ascending order.
     pub fn missing(&self, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
-        let first = self.taken.range(..=range.start).next_back().map_or(range.start, |(_, (end, _))| *end);
+        let first = self.accepted.range(..=range.start).next_back().map_or(range.start, |(_, (end, _))| *end);
         let mut at = range.start.max(first);
-        for (start, (end, _)) in self.taken.range(at..range.end.max(at)) {
+        for (start, (end, _)) in self.accepted.range(at..range.end.max(at)) {
             if at < *start {
                 gaps.push(at..*start);
             }
@@ -159,12 +159,12 @@ impl Coverage {
 mod tests {
     use super::*;
 
-    fn block(level: u32, index: u32) -> Block {
-        Block { level, index }
+    fn block(level: u32, index: u32) -> ShardBlock {
+        ShardBlock { level, index }
     }
 
     #[test]
-    fn ranges_are_cut_at_the_end_of_the_dataset() {
+    fn block_ranges_are_truncated_to_the_dataset() {
         assert_eq!(block(2, 1).range(7), 4..7);
         assert_eq!(block(3, 0).range(7), 0..7);
         assert_eq!(block(0, 6).range(7), 6..7);
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn absurd_blocks_from_a_wire_do_not_fit() {
+    fn out_of_range_blocks_are_invalid() {
         for (level, index) in [(4, 0), (32, 0), (64, 1), (u32::MAX, u32::MAX), (0, u32::MAX), (63, 2)] {
-            assert!(!block(level, index).fits(7), "{level} {index}");
+            assert!(!block(level, index).is_valid_for(7), "{level} {index}");
         }
-        assert!(block(3, 0).fits(7));
-        assert!(!block(0, 0).fits(0));
-        assert!(block(32, 0).fits(u32::MAX));
+        assert!(block(3, 0).is_valid_for(7));
+        assert!(!block(0, 0).is_valid_for(0));
+        assert!(block(32, 0).is_valid_for(u32::MAX));
         assert_eq!(block(32, 0).range(u32::MAX), 0..u32::MAX);
     }
 
@@ -186,7 +186,7 @@ mod tests {
     fn cover_is_exact_and_minimal() {
         let check = |range: Range<u32>, shards, expected: &[(u32, u32)]| {
             let expected: Vec<_> = expected.iter().map(|(level, index)| block(*level, *index)).collect();
-            assert_eq!(cover(range, shards), expected);
+            assert_eq!(covering_blocks(range, shards), expected);
         };
         check(0..8, 8, &[(3, 0)]);
         check(0..7, 7, &[(3, 0)]);
@@ -200,23 +200,23 @@ mod tests {
 
     #[test]
     fn every_shard_counts_once() {
-        let mut coverage = Coverage::new(8);
-        assert_eq!(coverage.insert(4..8, 7), Insert::Fresh);
-        assert_eq!(coverage.insert(4..8, 7), Insert::Repeated);
-        assert_eq!(coverage.insert(4..8, 8), Insert::Differs);
-        assert_eq!(coverage.insert(4..6, 1), Insert::Overlaps);
-        assert_eq!(coverage.insert(0..8, 1), Insert::Overlaps);
-        assert_eq!(coverage.insert(6..7, 1), Insert::Overlaps);
-        assert_eq!(coverage.insert(2..4, 1), Insert::Fresh);
+        let mut coverage = ShardCoverage::new(8);
+        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Fresh);
+        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Repeated);
+        assert_eq!(coverage.insert(4..8, 8), CoverageResult::Differs);
+        assert_eq!(coverage.insert(4..6, 1), CoverageResult::Overlaps);
+        assert_eq!(coverage.insert(0..8, 1), CoverageResult::Overlaps);
+        assert_eq!(coverage.insert(6..7, 1), CoverageResult::Overlaps);
+        assert_eq!(coverage.insert(2..4, 1), CoverageResult::Fresh);
         assert_eq!(coverage.covered(), 6);
         assert!(!coverage.is_complete() && coverage.contains(3) && !coverage.contains(1));
-        assert_eq!(coverage.insert(0..2, 1), Insert::Fresh);
+        assert_eq!(coverage.insert(0..2, 1), CoverageResult::Fresh);
         assert!(coverage.is_complete());
     }
 
     #[test]
     fn missing_lists_the_gaps() {
-        let mut coverage = Coverage::new(16);
+        let mut coverage = ShardCoverage::new(16);
         assert_eq!(coverage.missing(3..9), vec![3..9]);
         coverage.insert(4..8, 0);
         coverage.insert(10..11, 0);

@@ -18,17 +18,17 @@ use serde::{Deserialize, Serialize};
 use crate::id::{JobId, Millis, Term};
 
 /// Maximum size in bytes of a checkpoint that is stored inline in the log. Larger ones go to the object store.
-pub const INLINE_LIMIT: usize = 64 * 1024;
+pub const MAX_INLINE_CHECKPOINT_BYTES: usize = 64 * 1024;
 
 /// Maximum number of ended jobs that are retained with their idempotency keys. The earliest to end are evicted first.
-pub const ENDED_LIMIT: usize = 10_000;
+pub const MAX_ENDED_JOBS: usize = 10_000;
 
 /// Maximum time for which an ended job is retained: 30 days.
-pub const ENDED_FOR: Millis = Millis(30 * 24 * 3_600 * 1_000);
+pub const ENDED_JOB_RETENTION: Millis = Millis(30 * 24 * 3_600 * 1_000);
 
 /// An entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Entry {
+pub enum ClusterLogEntry {
     /// A new leader took over, which increments the term.
     LeaderStarted {
         /// Leader's time.
@@ -89,7 +89,7 @@ pub enum Entry {
         /// The step that comes next.
         step: u64,
         /// The state.
-        state: Pointer,
+        state: CheckpointLocation,
         /// Leader's time.
         now: Millis,
     },
@@ -105,7 +105,7 @@ pub enum Entry {
         /// The job.
         job: JobId,
         /// The job's outcome.
-        outcome: Outcome,
+        outcome: JobOutcome,
         /// Leader's time.
         now: Millis,
     },
@@ -131,7 +131,7 @@ pub enum Entry {
 
 /// The location of a checkpoint's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pointer {
+pub enum CheckpointLocation {
     /// In the log entry itself, up to [`MAX_INLINE_CHECKPOINT_BYTES`].
     Inline(Vec<u8>),
     /// In the object store.
@@ -145,7 +145,7 @@ pub enum Pointer {
 
 /// The final outcome of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum JobOutcome {
     /// All phases completed.
     Succeeded {
         /// A reference to the stored result, or a small inline JSON document.
@@ -190,7 +190,7 @@ pub enum JobState {
     /// Started.
     Running,
     /// Finished, with the given outcome.
-    Ended(Outcome),
+    Ended(JobOutcome),
 }
 
 /// A phase of a job.
@@ -201,12 +201,12 @@ pub struct PhaseRecord {
     /// The start time.
     pub entered: Millis,
     /// The end time and result, once the phase has finished.
-    pub finished: Option<Finished>,
+    pub finished: Option<PhaseCompletion>,
 }
 
 /// The end time and result of a phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finished {
+pub struct PhaseCompletion {
     /// The end time.
     pub at: Millis,
     /// A reference to the stored result, or a small inline JSON document.
@@ -221,7 +221,7 @@ pub struct CheckpointRecord {
     /// The step that comes next.
     pub step: u64,
     /// The state.
-    pub state: Pointer,
+    pub state: CheckpointLocation,
     /// When it was committed.
     pub at: Millis,
 }
@@ -262,7 +262,7 @@ pub struct JobRecord {
 
 /// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Durable {
+pub struct ReplicatedState {
     /// Term of the newest leader; 0 before the first.
     pub term: Term,
     /// Jobs by id.
@@ -291,7 +291,7 @@ pub struct UsedToken {
 
 /// The result of applying a log entry, returned to its proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum LogEntryReply {
     /// The job is recorded in the log.
     Submitted {
         /// The job's ID. If the idempotency key was already registered, this is the ID of the earlier job.
@@ -305,77 +305,77 @@ pub enum Reply {
     Rejected(String),
 }
 
-impl Durable {
+impl ReplicatedState {
     /// Applies the next entry of the log.
-    pub fn apply(&mut self, entry: Entry) -> Reply {
-        match self.change(entry) {
+    pub fn apply(&mut self, entry: ClusterLogEntry) -> LogEntryReply {
+        match self.try_apply(entry) {
             Ok(reply) => reply,
-            Err(reason) => Reply::Rejected(reason),
+            Err(reason) => LogEntryReply::Rejected(reason),
         }
     }
 
-    fn change(&mut self, entry: Entry) -> Result<Reply, String> {
+    fn try_apply(&mut self, entry: ClusterLogEntry) -> Result<LogEntryReply, String> {
         match entry {
-            Entry::LeaderStarted { now } => {
-                self.tick(now);
+            ClusterLogEntry::LeaderStarted { now } => {
+                self.advance_clock(now);
                 self.term = Term(self.term.0.saturating_add(1));
-                Ok(Reply::Ok)
+                Ok(LogEntryReply::Ok)
             }
-            Entry::JobSubmitted { job, key, spec, priority, namespace, deadline, now } => {
-                let submitted = self.tick(now);
-                self.forget();
+            ClusterLogEntry::JobSubmitted { job, key, spec, priority, namespace, deadline, now } => {
+                let submitted = self.advance_clock(now);
+                self.evict_ended_jobs();
                 self.submit(job, JobRecord::queued(key, spec, priority, namespace, deadline, submitted))
             }
-            Entry::JobStarted { job, now } => {
+            ClusterLogEntry::JobStarted { job, now } => {
                 let term = self.term;
-                self.with(&job, now, |record, now| record.start(term, now))
+                self.update_job(&job, now, |record, now| record.start(term, now))
             }
-            Entry::PhaseEntered { job, phase, number, now } => {
-                self.with(&job, now, |record, now| record.enter(phase, number, now))
+            ClusterLogEntry::PhaseEntered { job, phase, number, now } => {
+                self.update_job(&job, now, |record, now| record.enter_phase(phase, number, now))
             }
-            Entry::PhaseFinished { job, number, document, now } => {
-                self.with(&job, now, |record, now| record.finish(number, document, now))
+            ClusterLogEntry::PhaseFinished { job, number, document, now } => {
+                self.update_job(&job, now, |record, now| record.finish_phase(number, document, now))
             }
-            Entry::Checkpoint { job, stage, step, state, now } => {
-                self.with(&job, now, |record, now| record.save(CheckpointRecord { stage, step, state, at: now }))
+            ClusterLogEntry::Checkpoint { job, stage, step, state, now } => {
+                self.update_job(&job, now, |record, now| record.save_checkpoint(CheckpointRecord { stage, step, state, at: now }))
             }
-            Entry::CancelRequested { job, now } => self.with(&job, now, |record, _| record.cancel()),
-            Entry::JobEnded { job, outcome, now } => {
-                let reply = self.with(&job, now, |record, now| record.end(outcome, now))?;
-                self.note_end(job);
+            ClusterLogEntry::CancelRequested { job, now } => self.update_job(&job, now, |record, _| record.cancel()),
+            ClusterLogEntry::JobEnded { job, outcome, now } => {
+                let reply = self.update_job(&job, now, |record, now| record.end(outcome, now))?;
+                self.index_ended_job(job);
                 Ok(reply)
             }
-            Entry::TokenUsed { token, key, expires, now } => self.use_token(token, UsedToken { key, expires }, now),
-            Entry::Kept { changes, now } => {
-                self.tick(now);
+            ClusterLogEntry::TokenUsed { token, key, expires, now } => self.use_token(token, UsedToken { key, expires }, now),
+            ClusterLogEntry::Kept { changes, now } => {
+                self.advance_clock(now);
                 for (name, text) in changes {
                     match text {
                         Some(text) => self.kept.insert(name, text),
                         None => self.kept.remove(&name),
                     };
                 }
-                Ok(Reply::Ok)
+                Ok(LogEntryReply::Ok)
             }
         }
     }
 
     /// Advances the monotonic clock to `now`, unless it is already later, and returns its value.
-    fn tick(&mut self, now: Millis) -> Millis {
+    fn advance_clock(&mut self, now: Millis) -> Millis {
         self.clock = self.clock.max(now);
         self.clock
     }
 
-    fn note_end(&mut self, job: JobId) {
+    fn index_ended_job(&mut self, job: JobId) {
         if let Some(at) = self.jobs.get(&job).and_then(|record| record.ended) {
             self.ended.insert((at, job));
         }
-        self.forget();
+        self.evict_ended_jobs();
     }
 
     /// Evicts ended jobs that exceed the count or age limit, oldest first. Every replica evicts them at the same entry.
-    fn forget(&mut self) {
+    fn evict_ended_jobs(&mut self) {
         while let Some((at, _)) = self.ended.first()
-            && (self.ended.len() > ENDED_LIMIT || self.clock.since(*at) > ENDED_FOR)
+            && (self.ended.len() > MAX_ENDED_JOBS || self.clock.since(*at) > ENDED_JOB_RETENTION)
         {
             let Some((_, job)) = self.ended.pop_first() else { return };
             let key = self.jobs.remove(&job).and_then(|record| record.key);
@@ -385,47 +385,47 @@ impl Durable {
         }
     }
 
-    fn with(
+    fn update_job(
         &mut self,
         job: &JobId,
         now: Millis,
         change: impl FnOnce(&mut JobRecord, Millis) -> Result<(), String>,
-    ) -> Result<Reply, String> {
-        let now = self.tick(now);
+    ) -> Result<LogEntryReply, String> {
+        let now = self.advance_clock(now);
         let record = self.jobs.get_mut(job).ok_or_else(|| format!("job {job} not found"))?;
         change(record, now).map_err(|reason| format!("job {job}: {reason}"))?;
-        Ok(Reply::Ok)
+        Ok(LogEntryReply::Ok)
     }
 
     /// Records the use of a one-time join token.
     ///
     /// The same public key may present the token again, so that a node can retry after a lost response. Only expired
     /// tokens are evicted, and the clock is monotonic, so an evicted token cannot be reused.
-    fn use_token(&mut self, token: String, used: UsedToken, now: Millis) -> Result<Reply, String> {
-        let now = self.tick(now);
+    fn use_token(&mut self, token: String, used: UsedToken, now: Millis) -> Result<LogEntryReply, String> {
+        let now = self.advance_clock(now);
         if used.expires <= now {
             return Err("the join token has expired according to the cluster's clock; create a new one".to_owned());
         }
-        if let Some(known) = self.tokens.get(&token) {
-            let same = known.key == used.key;
+        if let Some(previous) = self.tokens.get(&token) {
+            let same = previous.key == used.key;
             return same
-                .then_some(Reply::Ok)
+                .then_some(LogEntryReply::Ok)
                 .ok_or("the join token has been used already and is valid only once; create a new one".to_owned());
         }
-        self.tokens.retain(|_, known| known.expires > now);
+        self.tokens.retain(|_, previous| previous.expires > now);
         self.tokens.insert(token, used);
-        Ok(Reply::Ok)
+        Ok(LogEntryReply::Ok)
     }
 
-    fn submit(&mut self, job: JobId, record: JobRecord) -> Result<Reply, String> {
+    fn submit(&mut self, job: JobId, record: JobRecord) -> Result<LogEntryReply, String> {
         if let Some(earlier) = record.key.as_ref().and_then(|key| self.keys.get(key)) {
-            return Ok(Reply::Submitted { job: earlier.clone(), fresh: false });
+            return Ok(LogEntryReply::Submitted { job: earlier.clone(), fresh: false });
         }
-        if let Some(known) = self.jobs.get(&job) {
+        if let Some(existing) = self.jobs.get(&job) {
             // A client that received no response may retry, so an identical proposal refers to the same job.
-            let same = known.spec == record.spec && known.key == record.key;
+            let same = existing.spec == record.spec && existing.key == record.key;
             return if same {
-                Ok(Reply::Submitted { job, fresh: false })
+                Ok(LogEntryReply::Submitted { job, fresh: false })
             } else {
                 Err(format!("job {job} already exists with a different specification; submit it under a new ID"))
             };
@@ -434,7 +434,7 @@ impl Durable {
             self.keys.insert(key.clone(), job.clone());
         }
         self.jobs.insert(job.clone(), record);
-        Ok(Reply::Submitted { job, fresh: true })
+        Ok(LogEntryReply::Submitted { job, fresh: true })
     }
 }
 
@@ -470,7 +470,7 @@ impl JobRecord {
         matches!(self.state, JobState::Ended(_))
     }
 
-    fn running(&self) -> Result<(), String> {
+    fn ensure_running(&self) -> Result<(), String> {
         match self.state {
             JobState::Running => Ok(()),
             JobState::Queued => Err("not started yet".to_owned()),
@@ -493,14 +493,14 @@ impl JobRecord {
         Ok(())
     }
 
-    fn enter(&mut self, name: String, number: u32, now: Millis) -> Result<(), String> {
-        self.running()?;
-        if let Some(known) = self.phases.get(&number) {
+    fn enter_phase(&mut self, name: String, number: u32, now: Millis) -> Result<(), String> {
+        self.ensure_running()?;
+        if let Some(existing) = self.phases.get(&number) {
             // A new leader re-enters the phase that was in progress.
-            return match (known.name == name, &known.finished) {
+            return match (existing.name == name, &existing.finished) {
                 (true, None) => Ok(()),
                 (true, Some(_)) => Err(format!("phase {number} ({name}) has already finished")),
-                (false, _) => Err(format!("phase {number} is {}, not {name}", known.name)),
+                (false, _) => Err(format!("phase {number} is {}, not {name}", existing.name)),
             };
         }
         if let Some((last, _)) = self.phases.last_key_value()
@@ -512,26 +512,29 @@ impl JobRecord {
         Ok(())
     }
 
-    fn finish(&mut self, number: u32, document: String, now: Millis) -> Result<(), String> {
-        self.running()?;
+    fn finish_phase(&mut self, number: u32, document: String, now: Millis) -> Result<(), String> {
+        self.ensure_running()?;
         let phase = self.phases.get_mut(&number).ok_or_else(|| format!("phase {number} was never entered"))?;
         match &phase.finished {
             None => {
-                phase.finished = Some(Finished { at: now, document });
+                phase.finished = Some(PhaseCompletion { at: now, document });
                 self.checkpoints.clear();
                 Ok(())
             }
-            Some(known) if known.document == document => Ok(()),
+            Some(existing) if existing.document == document => Ok(()),
             Some(_) => Err(format!("phase {number} has already finished with a different result")),
         }
     }
 
-    fn save(&mut self, new: CheckpointRecord) -> Result<(), String> {
-        self.running()?;
-        if let Pointer::Inline(bytes) = &new.state
-            && bytes.len() > INLINE_LIMIT
+    fn save_checkpoint(&mut self, new: CheckpointRecord) -> Result<(), String> {
+        self.ensure_running()?;
+        if let CheckpointLocation::Inline(bytes) = &new.state
+            && bytes.len() > MAX_INLINE_CHECKPOINT_BYTES
         {
-            return Err(format!("checkpoint of {} bytes is too large for the log; write it to the object store instead", bytes.len()));
+            return Err(format!(
+                "checkpoint of {} bytes is too large for the log; write it to the object store instead",
+                bytes.len()
+            ));
         }
         // An earlier step may replace a later one: that happens when a leader finds the latest checkpoint corrupt.
         self.checkpoints.insert(new.stage, new);
@@ -546,9 +549,9 @@ impl JobRecord {
         Ok(())
     }
 
-    fn end(&mut self, outcome: Outcome, now: Millis) -> Result<(), String> {
+    fn end(&mut self, outcome: JobOutcome, now: Millis) -> Result<(), String> {
         match &self.state {
-            JobState::Ended(known) if *known == outcome => Ok(()),
+            JobState::Ended(existing) if *existing == outcome => Ok(()),
             JobState::Ended(_) => Err("already ended with a different outcome".to_owned()),
             JobState::Queued | JobState::Running => {
                 self.state = JobState::Ended(outcome);

@@ -6,55 +6,55 @@
 //! The same events at the same times produce the same commands on any machine. Handling an event never fails. Late,
 //! duplicate and unknown events are ignored, and an unrecoverable problem fails the affected job with a message.
 
-mod aside;
-mod losing;
+mod excluded_workers;
 mod partials;
-mod view;
+mod status;
+mod worker_loss;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-pub use crate::options::Options;
-use aside::Aside;
+pub use crate::options::SchedulingOptions;
+use excluded_workers::ExcludedWorkers;
 use partials::PartialShards;
 
-use crate::command::Command;
+use crate::command::SchedulerCommand;
 use crate::durable::FailKind;
-use crate::event::Event;
-use crate::id::{JobId, Millis, Stage, Step, Term, Token, WorkerId};
-use crate::job::{Jobs, Shares, Ticket};
-use crate::lease::Tokens;
-use crate::membership::Workers;
-use crate::pace::{Judgement, first_chance};
-use crate::placement::Memory;
-use crate::run::{Context, StageRun};
+use crate::event::SchedulerEvent;
+use crate::id::{FencingToken, JobId, Millis, StageId, Step, Term, WorkerId};
+use crate::job_queue::{JobQueue, JobSchedulingInfo, NamespaceShares};
+use crate::lease::TokenIssuer;
+use crate::membership::WorkerMembership;
+use crate::placement::PlacementCache;
+use crate::poison_shards::RecentLosses;
 use crate::stage::StagePlan;
-use crate::suspect::Losses;
+use crate::stage_run::{SchedulingContext, StageRun};
+use crate::throughput::{PaceVerdict, first_probe_delay};
 
 /// The scheduler state machine of one leader.
 #[derive(Debug, Clone)]
-pub struct Engine {
-    options: Options,
+pub struct SchedulerStateMachine {
+    options: SchedulingOptions,
     now: Millis,
-    tokens: Tokens,
-    workers: Workers,
-    jobs: Jobs,
-    stages: BTreeMap<Stage, StageRun>,
-    memory: Memory,
-    losses: Losses,
-    aside: Aside,
+    tokens: TokenIssuer,
+    workers: WorkerMembership,
+    jobs: JobQueue,
+    stages: BTreeMap<StageId, StageRun>,
+    placement_cache: PlacementCache,
+    losses: RecentLosses,
+    excluded: ExcludedWorkers,
     /// Number of stages with a step in progress, updated at the start of each event.
-    under_way: u32,
+    active_stages: u32,
 }
 
 /// Builds the context that a stage needs. This is a macro so that the `stages` field can be borrowed separately.
 macro_rules! context {
     ($engine:expr, $out:expr) => {
-        &mut Context {
+        &mut SchedulingContext {
             workers: &$engine.workers,
             tokens: &mut $engine.tokens,
             options: &$engine.options,
-            rivals: $engine.under_way.max(1),
+            concurrent_stages: $engine.active_stages.max(1),
             now: $engine.now,
             out: $out,
         }
@@ -62,180 +62,188 @@ macro_rules! context {
 }
 use context;
 
-impl Engine {
+impl SchedulerStateMachine {
     /// Creates a scheduler without workers or jobs for the leader of `term`.
-    pub fn new(options: Options, term: Term) -> Engine {
-        let memory = Memory::new(options.remembered_views);
-        let jobs = Jobs::new(Shares { weights: options.weights.clone(), limits: options.namespace_limits.clone() });
-        Engine {
+    pub fn new(options: SchedulingOptions, term: Term) -> SchedulerStateMachine {
+        let placement_cache = PlacementCache::new(options.remembered_views);
+        let jobs = JobQueue::new(NamespaceShares { weights: options.weights.clone(), limits: options.namespace_limits.clone() });
+        SchedulerStateMachine {
             options,
             now: Millis(0),
-            tokens: Tokens::new(term),
-            workers: Workers::default(),
+            tokens: TokenIssuer::new(term),
+            workers: WorkerMembership::default(),
             jobs,
             stages: BTreeMap::new(),
-            memory,
-            losses: Losses::default(),
-            aside: Aside::default(),
-            under_way: 0,
+            placement_cache,
+            losses: RecentLosses::default(),
+            excluded: ExcludedWorkers::default(),
+            active_stages: 0,
         }
     }
 
     /// Handles an event and returns the commands to execute, in order.
     ///
     /// `now` is the time on the leader's clock. If it is earlier than in a previous call, the previous time is used.
-    pub fn handle(&mut self, event: Event, now: Millis) -> Vec<Command> {
+    pub fn handle(&mut self, event: SchedulerEvent, now: Millis) -> Vec<SchedulerCommand> {
         self.now = self.now.max(now);
         // Counting is cheap, because the number of open stages is on the order of the number of running jobs.
-        self.under_way = self.stages.values().filter(|run| run.is_under_way()).count() as u32;
+        self.active_stages = self.stages.values().filter(|run| run.has_step_in_progress()).count() as u32;
         let mut out = Vec::new();
-        self.take(event, &mut out);
+        self.dispatch_event(event, &mut out);
         self.advance_exchanges(&mut out);
-        self.serve_suspects(&mut out);
+        self.schedule_suspect_shards(&mut out);
         out
     }
 
-    fn take(&mut self, event: Event, out: &mut Vec<Command>) {
+    fn dispatch_event(&mut self, event: SchedulerEvent, out: &mut Vec<SchedulerCommand>) {
         match event {
-            Event::WorkerJoined { worker, threads } => self.join(worker, threads, out),
-            Event::WorkerLost { worker, reason } => self.lose(worker, &reason, out),
-            Event::Heartbeat { worker } => {
+            SchedulerEvent::WorkerJoined { worker, threads } => self.add_worker(worker, threads, out),
+            SchedulerEvent::WorkerLost { worker, reason } => self.handle_worker_loss(worker, &reason, out),
+            SchedulerEvent::Heartbeat { worker } => {
                 self.workers.touch(worker, self.now);
             }
-            Event::DrainRequested { worker } => self.drain(worker, out),
-            Event::JobQueued { job, namespace, priority, deadline, submitted } => {
-                self.jobs.enqueue(job, Ticket { namespace, priority, deadline, submitted });
+            SchedulerEvent::DrainRequested { worker } => self.start_drain(worker, out),
+            SchedulerEvent::JobQueued { job, namespace, priority, deadline, submitted } => {
+                self.jobs.enqueue(job, JobSchedulingInfo { namespace, priority, deadline, submitted });
                 self.start_jobs(out);
             }
-            Event::CancelRequested { job } => {
-                if self.stop(&job, out) {
-                    out.push(Command::CancelJob { job });
+            SchedulerEvent::CancelRequested { job } => {
+                if self.stop_job(&job, out) {
+                    out.push(SchedulerCommand::CancelJob { job });
                 }
             }
-            Event::JobEnded { job } => {
+            SchedulerEvent::JobEnded { job } => {
                 self.close_stages(&job, out);
                 self.finish_drains(out);
                 self.jobs.remove(&job);
-                self.aside.forget(&job);
+                self.excluded.clear_job(&job);
                 self.start_jobs(out);
             }
-            Event::StageOpened { stage, plan } => self.open(stage, plan, out),
-            Event::StepReady { stage, step } => self.begin(&stage, step, out),
-            Event::Prepared { worker, stage, token } => self.prepared(worker, &stage, token, out),
-            Event::BlockArrived { worker, stage, step, token, block, digest } => {
-                self.judge_partial(Sender { worker, stage, token }, step, PartialShards::Block(block), digest, out);
+            SchedulerEvent::StageOpened { stage, plan } => self.open_stage(stage, plan, out),
+            SchedulerEvent::StepReady { stage, step } => self.begin_step(&stage, step, out),
+            SchedulerEvent::Prepared { worker, stage, token } => self.handle_prepared(worker, &stage, token, out),
+            SchedulerEvent::BlockArrived { worker, stage, step, token, block, digest } => {
+                self.handle_partial(ReportSource { worker, stage, token }, step, PartialShards::Block(block), digest, out);
             }
-            Event::SumArrived { worker, stage, step, token, range, digest } => {
-                self.judge_partial(Sender { worker, stage, token }, step, PartialShards::Sum(range), digest, out);
+            SchedulerEvent::SumArrived { worker, stage, step, token, range, digest } => {
+                self.handle_partial(ReportSource { worker, stage, token }, step, PartialShards::Sum(range), digest, out);
             }
-            Event::Exchange(message) => self.handle_exchange(message, out),
-            Event::ShardFailed { worker, stage, token, shard, retry, own, message } => {
-                let from = Sender { worker, stage, token };
+            SchedulerEvent::Exchange(message) => self.handle_exchange(message, out),
+            SchedulerEvent::ShardFailed { worker, stage, token, shard, retry, is_worker_local: own, message } => {
+                let from = ReportSource { worker, stage, token };
                 // A worker-local failure excludes the worker from the job if possible. Otherwise it counts as a shard
                 // failure.
-                if !(own && self.workers.touch(worker, self.now) && self.set_aside(&from, shard, &message, out)) {
-                    self.shard_failed(from, shard, retry, &message, out);
+                if !(own && self.workers.touch(worker, self.now) && self.try_exclude_worker(&from, shard, &message, out)) {
+                    self.handle_shard_failure(from, shard, retry, &message, out);
                 }
             }
-            Event::ShardsReturned { worker, stage, token, ranges } => {
-                self.returned(Sender { worker, stage, token }, &ranges, out);
+            SchedulerEvent::ShardsReturned { worker, stage, token, ranges } => {
+                self.handle_returned_shards(ReportSource { worker, stage, token }, &ranges, out);
             }
-            Event::StageClosed { stage } => {
-                self.close(&stage, out);
+            SchedulerEvent::StageClosed { stage } => {
+                self.close_stage(&stage, out);
                 self.finish_drains(out);
             }
-            Event::Tick => self.tick(out),
+            SchedulerEvent::Tick => self.tick(out),
         }
     }
 
-    fn join(&mut self, worker: WorkerId, threads: u32, out: &mut Vec<Command>) {
+    fn add_worker(&mut self, worker: WorkerId, threads: u32, out: &mut Vec<SchedulerCommand>) {
         // A worker that reconnects under a known ID has lost its assignments.
-        self.lose(worker, "it reconnected", out);
+        self.handle_worker_loss(worker, "it reconnected", out);
         self.workers.join(worker, threads, self.now);
-        let stages: Vec<Stage> = self.stages.keys().cloned().collect();
+        let stages: Vec<StageId> = self.stages.keys().cloned().collect();
         for stage in stages {
-            self.recruit(&stage, &[worker], out);
+            self.add_stage_workers(&stage, &[worker], out);
         }
     }
 
     /// Replaces lost or draining workers in stages that limit their number of workers.
-    fn refill(&mut self, out: &mut Vec<Command>) {
-        let limited = |(stage, run): (&Stage, &StageRun)| run.is_limited().then(|| stage.clone());
-        let stages: Vec<Stage> = self.stages.iter().filter_map(limited).collect();
+    fn refill_limited_stages(&mut self, out: &mut Vec<SchedulerCommand>) {
+        let limited = |(stage, run): (&StageId, &StageRun)| run.has_worker_limit().then(|| stage.clone());
+        let stages: Vec<StageId> = self.stages.iter().filter_map(limited).collect();
         for stage in stages {
-            self.recruit(&stage, &self.everybody(), out);
+            self.add_stage_workers(&stage, &self.all_workers(), out);
         }
     }
 
-    fn everybody(&self) -> Vec<WorkerId> {
+    fn all_workers(&self) -> Vec<WorkerId> {
         self.workers.iter().map(|(worker, _)| worker).collect()
     }
 
     /// Adds candidate workers to a stage, except those that are excluded from its job.
-    fn recruit(&mut self, stage: &Stage, from: &[WorkerId], out: &mut Vec<Command>) {
-        let from: Vec<WorkerId> = from.iter().copied().filter(|worker| self.aside.admits(&stage.job, *worker)).collect();
+    fn add_stage_workers(&mut self, stage: &StageId, candidates: &[WorkerId], out: &mut Vec<SchedulerCommand>) {
+        let candidates: Vec<WorkerId> =
+            candidates.iter().copied().filter(|worker| self.excluded.admits(&stage.job, *worker)).collect();
         // Remove the stage temporarily, so that the other stages can be borrowed to count each worker's outstanding
         // shards.
         let Some(mut run) = self.stages.remove(stage) else { return };
-        let owed = |worker| self.stages.values().map(|other| other.owed(worker)).sum();
-        run.recruit(&from, owed, context!(self, out));
+        let outstanding = |worker| self.stages.values().map(|other| other.outstanding_shards(worker)).sum();
+        run.add_workers(&candidates, outstanding, context!(self, out));
         self.stages.insert(stage.clone(), run);
     }
 
-    fn drain(&mut self, worker: WorkerId, out: &mut Vec<Command>) {
+    fn start_drain(&mut self, worker: WorkerId, out: &mut Vec<SchedulerCommand>) {
         if !self.workers.touch(worker, self.now) || !self.workers.drain(worker) {
             return;
         }
         for run in self.stages.values_mut() {
-            run.drained(worker, context!(self, out));
+            run.handle_drain(worker, context!(self, out));
         }
-        self.refill(out);
+        self.refill_limited_stages(out);
         self.finish_drains(out);
     }
 
     /// Releases the draining workers that have no outstanding shards and hold no partials.
-    fn finish_drains(&mut self, out: &mut Vec<Command>) {
-        let leaving: Vec<WorkerId> = self.workers.draining().iter().copied().collect();
-        for worker in leaving {
-            if self.owed(worker) == 0 && !self.stages.values().any(|run| run.needs_holder(worker)) {
-                out.push(Command::DrainDone { worker });
-                self.withdraw(worker, None, out);
+    fn finish_drains(&mut self, out: &mut Vec<SchedulerCommand>) {
+        let draining: Vec<WorkerId> = self.workers.draining().iter().copied().collect();
+        for worker in draining {
+            if self.outstanding_shards(worker) == 0 && !self.stages.values().any(|run| run.needs_holder(worker)) {
+                out.push(SchedulerCommand::DrainDone { worker });
+                self.remove_worker(worker, None, out);
             }
         }
     }
 
     /// Returns the number of shards that the worker has yet to deliver, over all stages.
-    fn owed(&self, worker: WorkerId) -> u32 {
-        self.stages.values().map(|run| run.owed(worker)).sum()
+    fn outstanding_shards(&self, worker: WorkerId) -> u32 {
+        self.stages.values().map(|run| run.outstanding_shards(worker)).sum()
     }
 
-    fn start_jobs(&mut self, out: &mut Vec<Command>) {
+    fn start_jobs(&mut self, out: &mut Vec<SchedulerCommand>) {
         while let Some(job) = self.jobs.start_next(self.options.max_running_jobs) {
-            out.push(Command::StartJob { job });
+            out.push(SchedulerCommand::StartJob { job });
         }
     }
 
     /// Marks the job as ending and closes its stages. Returns false if the job is unknown or already ending.
-    fn stop(&mut self, job: &JobId, out: &mut Vec<Command>) -> bool {
-        let stops = self.jobs.stop(job);
-        if stops {
+    fn stop_job(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) -> bool {
+        let was_stopped = self.jobs.stop(job);
+        if was_stopped {
             self.close_stages(job, out);
             self.finish_drains(out);
         }
-        stops
+        was_stopped
     }
 
-    fn fail(&mut self, job: &JobId, kind: FailKind, message: String, out: &mut Vec<Command>) {
-        self.give_up(job, kind, message, None, out);
+    fn fail_job(&mut self, job: &JobId, kind: FailKind, message: String, out: &mut Vec<SchedulerCommand>) {
+        self.fail_job_with_shard(job, kind, message, None, out);
     }
 
-    fn give_up(&mut self, job: &JobId, kind: FailKind, message: String, shard: Option<(Stage, u32)>, out: &mut Vec<Command>) {
-        if self.stop(job, out) {
-            out.push(Command::FailJob { job: job.clone(), kind, message, shard });
+    fn fail_job_with_shard(
+        &mut self,
+        job: &JobId,
+        kind: FailKind,
+        message: String,
+        shard: Option<(StageId, u32)>,
+        out: &mut Vec<SchedulerCommand>,
+    ) {
+        if self.stop_job(job, out) {
+            out.push(SchedulerCommand::FailJob { job: job.clone(), kind, message, shard });
         }
     }
 
-    fn open(&mut self, stage: Stage, plan: StagePlan, out: &mut Vec<Command>) {
+    fn open_stage(&mut self, stage: StageId, plan: StagePlan, out: &mut Vec<SchedulerCommand>) {
         if !self.jobs.is_running(&stage.job) || self.stages.contains_key(&stage) {
             return;
         }
@@ -243,141 +251,148 @@ impl Engine {
             Ok(cuts) => cuts,
             Err(error) => {
                 let message = format!("{}: {error}", plan.name(&stage));
-                return self.fail(&stage.job, FailKind::Internal, message, out);
+                return self.fail_job(&stage.job, FailKind::Internal, message, out);
             }
         };
-        let home = self.memory.recall(plan.sticky, &cuts);
-        let run = StageRun::new(stage.clone(), &plan, cuts, home);
+        let unit_owners = self.placement_cache.lookup(plan.affinity_key, &cuts);
+        let run = StageRun::new(stage.clone(), &plan, cuts, unit_owners);
         self.stages.insert(stage.clone(), run);
-        self.recruit(&stage, &self.everybody(), out);
+        self.add_stage_workers(&stage, &self.all_workers(), out);
     }
 
-    fn begin(&mut self, stage: &Stage, step: Step, out: &mut Vec<Command>) {
+    fn begin_step(&mut self, stage: &StageId, step: Step, out: &mut Vec<SchedulerCommand>) {
         if let Some(run) = self.stages.get_mut(stage) {
             run.begin(step, context!(self, out));
         }
     }
 
-    fn prepared(&mut self, worker: WorkerId, stage: &Stage, token: Token, out: &mut Vec<Command>) {
+    fn handle_prepared(&mut self, worker: WorkerId, stage: &StageId, token: FencingToken, out: &mut Vec<SchedulerCommand>) {
         if !self.workers.touch(worker, self.now) {
             return;
         }
         if let Some(run) = self.stages.get_mut(stage) {
-            run.prepared(worker, token, context!(self, out));
+            run.handle_prepared(worker, token, context!(self, out));
         }
     }
 
     /// Updates the workers' measured throughput with the verdicts from a completed step.
-    fn judge(&mut self, stage: &Stage, judged: Vec<(WorkerId, Judgement)>, out: &mut Vec<Command>) {
-        for (worker, judgement) in judged {
-            if self.workers.judge(worker, judgement, self.now) {
-                self.reweigh(worker, out);
+    fn apply_pace_verdicts(&mut self, stage: &StageId, verdicts: Vec<(WorkerId, PaceVerdict)>, out: &mut Vec<SchedulerCommand>) {
+        for (worker, verdict) in verdicts {
+            if self.workers.apply_pace_verdict(worker, verdict, self.now) {
+                self.handle_weight_change(worker, out);
             }
-            if matches!(judgement, Judgement::Overtaken(_))
+            if matches!(verdict, PaceVerdict::Overtaken(_))
                 && let Some(run) = self.stages.get_mut(stage)
             {
-                run.hand_over(worker, &self.workers);
+                run.transfer_straggler_units(worker, &self.workers);
             }
         }
     }
 
     /// Schedules a rebalance of the worker's stages after its measured throughput has changed.
-    fn reweigh(&mut self, worker: WorkerId, out: &mut Vec<Command>) {
-        let pace = self.workers.pace(worker).map_or(0, |(_, pace)| pace);
+    fn handle_weight_change(&mut self, worker: WorkerId, out: &mut Vec<SchedulerCommand>) {
+        let pace = self.workers.weight_and_pace(worker).map_or(0, |(_, pace)| pace);
         for run in self.stages.values_mut() {
-            run.reweigh(worker);
+            run.invalidate_layout_for(worker);
             run.note_pace(worker, pace, context!(self, &mut *out));
         }
     }
 
     /// Retries a failed shard, or fails the job if the error is permanent or the attempts are used up.
-    fn shard_failed(&mut self, from: Sender, shard: u32, retry: bool, message: &str, out: &mut Vec<Command>) {
-        let Sender { worker, stage, token } = from;
+    fn handle_shard_failure(
+        &mut self,
+        from: ReportSource,
+        shard: u32,
+        retry: bool,
+        message: &str,
+        out: &mut Vec<SchedulerCommand>,
+    ) {
+        let ReportSource { worker, stage, token } = from;
         if !self.workers.touch(worker, self.now) {
             return;
         }
         let Some(run) = self.stages.get_mut(&stage) else { return };
-        if run.unprepared(worker, token, message, context!(self, &mut *out)) {
+        if run.handle_prepare_failure(worker, token, message, context!(self, &mut *out)) {
             return;
         }
-        let Some(failed) = run.step.as_mut().and_then(|step| step.fail(worker, token, shard, self.now)) else { return };
-        if retry && failed.times < self.options.max_attempts {
+        let Some(failed) = run.step.as_mut().and_then(|step| step.record_failure(worker, token, shard, self.now)) else { return };
+        if retry && failed.attempts < self.options.max_attempts {
             if failed.missing {
                 run.retry(shard, worker, message, context!(self, &mut *out));
             }
             self.finish_drains(out);
             return;
         }
-        let times = match failed.times {
+        let attempts = match failed.attempts {
             1 => format!("on worker {worker}"),
-            times => format!("{times} times, most recently on worker {worker}"),
+            attempts => format!("{attempts} times, most recently on worker {worker}"),
         };
-        let message = format!("shard {shard} of {} failed {times}: {message}", run.name());
-        self.give_up(&stage.job.clone(), FailKind::Data, message, Some((stage, shard)), out);
+        let message = format!("shard {shard} of {} failed {attempts}: {message}", run.name());
+        self.fail_job_with_shard(&stage.job.clone(), FailKind::Data, message, Some((stage, shard)), out);
     }
 
-    fn returned(&mut self, from: Sender, ranges: &[Range<u32>], out: &mut Vec<Command>) {
-        let Sender { worker, stage, token } = from;
+    fn handle_returned_shards(&mut self, from: ReportSource, ranges: &[Range<u32>], out: &mut Vec<SchedulerCommand>) {
+        let ReportSource { worker, stage, token } = from;
         if !self.workers.touch(worker, self.now) {
             return;
         }
         let Some(run) = self.stages.get_mut(&stage) else { return };
         let now = self.now;
-        let missing = run.step.as_mut().map(|step| step.give_back(worker, token, ranges, now)).unwrap_or_default();
-        run.returned(worker, missing, context!(self, &mut *out));
+        let missing = run.step.as_mut().map(|step| step.return_shards(worker, token, ranges, now)).unwrap_or_default();
+        run.handle_returned_shards(worker, missing, context!(self, &mut *out));
         self.finish_drains(out);
     }
 
-    fn close(&mut self, stage: &Stage, out: &mut Vec<Command>) {
+    fn close_stage(&mut self, stage: &StageId, out: &mut Vec<SchedulerCommand>) {
         let Some(run) = self.stages.remove(stage) else { return };
-        if let Some((key, layout)) = run.memory() {
-            self.memory.store(key, run.shards(), &layout);
+        if let Some((key, layout)) = run.cacheable_placement() {
+            self.placement_cache.store(key, run.shards(), &layout);
         }
-        out.extend(run.members().map(|worker| Command::CloseStage { worker, stage: stage.clone() }));
+        out.extend(run.members().map(|worker| SchedulerCommand::CloseStage { worker, stage: stage.clone() }));
     }
 
-    fn close_stages(&mut self, job: &JobId, out: &mut Vec<Command>) {
-        let number = |number| Stage { job: job.clone(), number };
-        let stages: Vec<Stage> = self.stages.range(number(0)..=number(u32::MAX)).map(|(stage, _)| stage.clone()).collect();
+    fn close_stages(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) {
+        let number = |number| StageId { job: job.clone(), number };
+        let stages: Vec<StageId> = self.stages.range(number(0)..=number(u32::MAX)).map(|(stage, _)| stage.clone()).collect();
         for stage in stages {
-            self.close(&stage, out);
+            self.close_stage(&stage, out);
         }
     }
 
     /// Handles timers: heartbeat timeouts, recovery of slow workers, retries, speculative execution and job deadlines.
-    fn tick(&mut self, out: &mut Vec<Command>) {
+    fn tick(&mut self, out: &mut Vec<SchedulerCommand>) {
         let timeout = self.options.heartbeat_timeout;
-        let silent = self.workers.silent(self.now, timeout);
+        let timed_out = self.workers.mark_timed_out(self.now, timeout);
         // Disconnect all timed-out workers first, because removing one can make a stage recruit a replacement.
-        out.extend(silent.iter().map(|&worker| {
+        out.extend(timed_out.iter().map(|&worker| {
             let reason = format!("worker {worker} was silent for {timeout} ms");
-            Command::Disconnect { worker, reason }
+            SchedulerCommand::Disconnect { worker, reason }
         }));
-        for worker in silent {
-            self.lose(worker, &format!("it was silent for {timeout} ms"), out);
+        for worker in timed_out {
+            self.handle_worker_loss(worker, &format!("it was silent for {timeout} ms"), out);
         }
         let after = self.options.pace_recovery;
-        let step = self.stages.values().filter(|run| run.is_under_way()).filter_map(StageRun::usual).max();
-        for worker in self.workers.recover(first_chance(step, after), after, self.now) {
-            self.reweigh(worker, out);
+        let step = self.stages.values().filter(|run| run.has_step_in_progress()).filter_map(StageRun::typical_step_time).max();
+        for worker in self.workers.recover_slow_workers(first_probe_delay(step, after), after, self.now) {
+            self.handle_weight_change(worker, out);
         }
-        self.relent(out);
+        self.readmit_excluded_workers(out);
         for run in self.stages.values_mut() {
-            run.ask_again(context!(self, &mut *out));
-            run.straggle(context!(self, &mut *out));
+            run.retry_preparation(context!(self, &mut *out));
+            run.speculate_on_stragglers(context!(self, &mut *out));
         }
         for job in self.jobs.expire(self.now) {
             let why = self.waiting(&job).map_or_else(String::new, |waiting| format!(": the job {waiting}"));
-            self.fail(&job, FailKind::Deadline, format!("deadline passed{why}"), out);
+            self.fail_job(&job, FailKind::Deadline, format!("deadline passed{why}"), out);
         }
     }
 }
 
 /// The worker, stage and fencing token of a report.
-struct Sender {
+struct ReportSource {
     worker: WorkerId,
-    stage: Stage,
-    token: Token,
+    stage: StageId,
+    token: FencingToken,
 }
 
 #[cfg(test)]

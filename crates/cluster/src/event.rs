@@ -4,14 +4,14 @@
 
 use std::ops::Range;
 
-use crate::coverage::Block;
+use crate::coverage::ShardBlock;
 use crate::exchange::{ExchangeEvent, ExchangeMessage};
-use crate::id::{JobId, Millis, Stage, Step, Token, WorkerId};
+use crate::id::{FencingToken, JobId, Millis, StageId, Step, WorkerId};
 use crate::stage::StagePlan;
 
 /// An input to the scheduler state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum SchedulerEvent {
     /// A worker opened its control stream. If the ID is already known, the old session is first treated as lost.
     WorkerJoined {
         /// The worker.
@@ -63,14 +63,14 @@ pub enum Event {
     /// The driver of a running job starts a stage.
     StageOpened {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The shards to distribute, and the constraints on their placement.
         plan: StagePlan,
     },
     /// The driver is ready to broadcast the input of a step. Step numbers must increase, but may start at any value.
     StepReady {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
     },
@@ -79,9 +79,9 @@ pub enum Event {
         /// The worker.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The token of the `OpenStage` command that this responds to.
-        token: Token,
+        token: FencingToken,
     },
     /// A block's payload has been received in full and verified. The caller holds it until `Accept` or `Reject`.
     ///
@@ -90,13 +90,13 @@ pub enum Event {
         /// The sender.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The token of the `Compute` command that this responds to.
-        token: Token,
+        token: FencingToken,
         /// The shards that the partial covers.
-        block: Block,
+        block: ShardBlock,
         /// Hash of its bytes.
         digest: u64,
     },
@@ -105,11 +105,11 @@ pub enum Event {
         /// The sender.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The step.
         step: Step,
         /// The token of the `Compute` command that this responds to.
-        token: Token,
+        token: FencingToken,
         /// The shards that it covers.
         range: Range<u32>,
         /// The hash of its bytes.
@@ -122,15 +122,15 @@ pub enum Event {
         /// The worker.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The token of the `Compute` command that this responds to.
-        token: Token,
+        token: FencingToken,
         /// The failed shard.
         shard: u32,
         /// Whether the failure is retryable.
         retry: bool,
         /// Whether the failure may be local to this worker, such as a denied path or a full disk.
-        own: bool,
+        is_worker_local: bool,
         /// The error message for the user.
         message: String,
     },
@@ -140,16 +140,16 @@ pub enum Event {
         /// The worker.
         worker: WorkerId,
         /// The stage.
-        stage: Stage,
+        stage: StageId,
         /// The token of the `Compute` command that this responds to.
-        token: Token,
+        token: FencingToken,
         /// The returned shards.
         ranges: Vec<Range<u32>>,
     },
     /// The driver is done with a stage.
     StageClosed {
         /// The stage.
-        stage: Stage,
+        stage: StageId,
     },
     /// A timer tick, sent several times per second, on which timeouts, stragglers and deadlines are checked.
     Tick,

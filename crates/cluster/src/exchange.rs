@@ -18,7 +18,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::id::{Stage, Step, Token, WorkerId};
+use crate::id::{FencingToken, StageId, Step, WorkerId};
 
 /// The accepted or leased shards of a step, by the worker that holds them.
 pub type PartialHolders = Arc<[(WorkerId, Vec<Range<u32>>)]>;
@@ -36,7 +36,7 @@ pub enum ExchangeEvent {
         /// The owner.
         worker: WorkerId,
         /// The token of its [`ExchangeCommand::Reduce`].
-        token: Token,
+        token: FencingToken,
         /// The partition.
         partition: u32,
     },
@@ -45,7 +45,7 @@ pub enum ExchangeEvent {
         /// The owner.
         worker: WorkerId,
         /// The token of its [`ExchangeCommand::Reduce`].
-        token: Token,
+        token: FencingToken,
         /// The cause, for the job's log.
         message: String,
     },
@@ -59,7 +59,7 @@ pub enum ExchangeCommand {
         /// The owner.
         worker: WorkerId,
         /// The fencing token.
-        token: Token,
+        token: FencingToken,
         /// The partition.
         partition: u32,
         /// The partials to merge. They cover every shard exactly once.
@@ -78,7 +78,7 @@ pub enum ExchangeCommand {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExchangeMessage<T> {
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The step.
     pub step: Step,
     /// The event or command.

@@ -23,14 +23,14 @@ impl fmt::Display for JobId {
 /// Identifies a stage of a job. A stage runs one distributed algorithm over the shards of an encoded view, or a set of
 /// one-off tasks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Stage {
+pub struct StageId {
     /// The job that the stage belongs to.
     pub job: JobId,
     /// The stage's sequence number within the job, assigned by the driver.
     pub number: u32,
 }
 
-impl fmt::Display for Stage {
+impl fmt::Display for StageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.job, self.number)
     }
@@ -95,14 +95,14 @@ impl Millis {
 
 /// The fencing token carried by every command and report. Tokens are totally ordered by term, then by generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Token {
+pub struct FencingToken {
     /// The term of the leader that issued the token.
     pub term: Term,
     /// The sequence number of the token within that term.
     pub generation: Generation,
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for FencingToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.term, self.generation)
     }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn tokens_order_by_term_first() {
-        let token = |term, generation| Token { term: Term(term), generation: Generation(generation) };
+        let token = |term, generation| FencingToken { term: Term(term), generation: Generation(generation) };
         assert!(token(1, 9) < token(2, 0));
         assert!(token(2, 0) < token(2, 1));
         assert_eq!(token(2, 1).to_string(), "2.1");
@@ -124,6 +124,6 @@ mod tests {
     fn times_saturate() {
         assert_eq!(Millis(u64::MAX).plus(Millis(1)), Millis(u64::MAX));
         assert_eq!(Millis(3).since(Millis(5)), Millis(0));
-        assert_eq!(Stage { job: "a".into(), number: 2 }.to_string(), "a/2");
+        assert_eq!(StageId { job: "a".into(), number: 2 }.to_string(), "a/2");
     }
 }

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::id::{Millis, Stage, WorkerId};
-use crate::pace::{Judgement, Pace};
+use crate::id::{Millis, StageId, WorkerId};
+use crate::throughput::{PaceVerdict, WorkerPace};
 
 /// A worker, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,48 +22,48 @@ pub struct WorkerStatus {
     /// Whether the worker is draining.
     pub draining: bool,
     /// Number of outstanding shards over all stages.
-    pub owed: u32,
+    pub outstanding_shards: u32,
     /// Measured throughput relative to the worker's thread count, where 1,024 is full speed. It scales the worker's
     /// share of shards.
     pub pace: u32,
     /// The stage for which the worker is reserved to run a suspected poison shard in isolation.
-    pub reserved: Option<Stage>,
+    pub reserved: Option<StageId>,
     /// Whether the worker is preloading shards for any stage. It gets no suspect shard until it has finished.
-    pub reading: bool,
+    pub preloading: bool,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Worker {
+pub(crate) struct WorkerState {
     pub threads: u32,
     pub seen: Millis,
     pub draining: bool,
     /// Whether the worker has missed the heartbeat timeout. It is about to be removed and gets no new shards.
-    pub silent: bool,
-    pub pace: Pace,
+    pub timed_out: bool,
+    pub pace: WorkerPace,
 }
 
 /// The reservation of a worker for running a suspected poison shard in isolation.
 #[derive(Debug, Clone)]
-pub(crate) struct Reservation {
-    pub stage: Stage,
+pub(crate) struct IsolationReservation {
+    pub stage: StageId,
     /// The shard that the worker is computing, or `None` while it still has other work.
     pub shard: Option<u32>,
 }
 
 /// The connected workers.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Workers {
-    workers: BTreeMap<WorkerId, Worker>,
+pub(crate) struct WorkerMembership {
+    workers: BTreeMap<WorkerId, WorkerState>,
     draining: BTreeSet<WorkerId>,
-    reserved: BTreeMap<WorkerId, Reservation>,
+    reserved: BTreeMap<WorkerId, IsolationReservation>,
     last_tick: Option<Millis>,
 }
 
-impl Workers {
+impl WorkerMembership {
     pub fn join(&mut self, id: WorkerId, threads: u32, now: Millis) {
         self.remove(id);
-        let (threads, pace) = (threads.max(1), Pace::new(now));
-        self.workers.insert(id, Worker { threads, seen: now, draining: false, silent: false, pace });
+        let (threads, pace) = (threads.max(1), WorkerPace::new(now));
+        self.workers.insert(id, WorkerState { threads, seen: now, draining: false, timed_out: false, pace });
     }
 
     /// Removes a worker. Returns false if it is unknown.
@@ -94,52 +94,52 @@ impl Workers {
 
     /// Returns the worker's placement weight (threads times pace), or `None` if it does not accept new leases.
     pub fn weight(&self, id: WorkerId) -> Option<u64> {
-        let worker = self.workers.get(&id).filter(|worker| !worker.draining && !worker.silent)?;
+        let worker = self.workers.get(&id).filter(|worker| !worker.draining && !worker.timed_out)?;
         Some(u64::from(worker.threads) * u64::from(worker.pace.share()))
     }
 
     /// Like [`Self::weight`], but also returns `None` for a reserved worker.
-    pub fn free_weight(&self, id: WorkerId) -> Option<u64> {
+    pub fn unreserved_weight(&self, id: WorkerId) -> Option<u64> {
         self.weight(id).filter(|_| !self.reserved.contains_key(&id))
     }
 
     /// Returns the number of workers that are not draining.
-    pub fn taking(&self) -> usize {
+    pub fn active_count(&self) -> usize {
         self.workers.len() - self.draining.len()
     }
 
     /// Returns the weight and the pace of a worker, even if it is draining.
-    pub fn pace(&self, id: WorkerId) -> Option<(u64, u32)> {
+    pub fn weight_and_pace(&self, id: WorkerId) -> Option<(u64, u32)> {
         let worker = self.workers.get(&id)?;
         let pace = worker.pace.share();
         Some((u64::from(worker.threads) * u64::from(pace), pace))
     }
 
     /// Applies a throughput verdict to a worker. Returns whether its weight changed.
-    pub fn judge(&mut self, id: WorkerId, judgement: Judgement, now: Millis) -> bool {
-        self.workers.get_mut(&id).is_some_and(|worker| worker.pace.judge(judgement, now))
+    pub fn apply_pace_verdict(&mut self, id: WorkerId, verdict: PaceVerdict, now: Millis) -> bool {
+        self.workers.get_mut(&id).is_some_and(|worker| worker.pace.apply_verdict(verdict, now))
     }
 
     /// Raises the pace of slow workers that have not been measured for a while, and returns their IDs.
-    pub fn recover(&mut self, first: Millis, after: Millis, now: Millis) -> Vec<WorkerId> {
-        let recovers = |worker: &mut Worker| worker.pace.recover(first, after, now);
+    pub fn recover_slow_workers(&mut self, first: Millis, after: Millis, now: Millis) -> Vec<WorkerId> {
+        let recovers = |worker: &mut WorkerState| worker.pace.probe_recovery(first, after, now);
         self.workers.iter_mut().filter_map(|(id, worker)| recovers(worker).then_some(*id)).collect()
     }
 
     /// Returns the workers that are reserved for suspect shards.
-    pub fn reserved(&self) -> &BTreeMap<WorkerId, Reservation> {
+    pub fn reserved(&self) -> &BTreeMap<WorkerId, IsolationReservation> {
         &self.reserved
     }
 
-    pub fn reserve(&mut self, id: WorkerId, stage: Stage, shard: Option<u32>) {
-        self.reserved.insert(id, Reservation { stage, shard });
+    pub fn reserve(&mut self, id: WorkerId, stage: StageId, shard: Option<u32>) {
+        self.reserved.insert(id, IsolationReservation { stage, shard });
     }
 
     pub fn release(&mut self, id: WorkerId) {
         self.reserved.remove(&id);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (WorkerId, &Worker)> {
+    pub fn iter(&self) -> impl Iterator<Item = (WorkerId, &WorkerState)> {
         self.workers.iter().map(|(id, worker)| (*id, worker))
     }
 
@@ -148,18 +148,18 @@ impl Workers {
     /// Marked workers get no new shards, so the shards of one are not reassigned to another. If the leader itself was
     /// paused for that long, as on a suspended machine, it cannot tell whether the workers were silent, so their
     /// timeouts restart.
-    pub fn silent(&mut self, now: Millis, timeout: Millis) -> Vec<WorkerId> {
-        let slept = self.last_tick.is_some_and(|last| now.since(last) > timeout);
+    pub fn mark_timed_out(&mut self, now: Millis, timeout: Millis) -> Vec<WorkerId> {
+        let leader_was_paused = self.last_tick.is_some_and(|last| now.since(last) > timeout);
         self.last_tick = Some(now);
-        if slept {
+        if leader_was_paused {
             for worker in self.workers.values_mut() {
                 worker.seen = worker.seen.max(now);
             }
         }
         for worker in self.workers.values_mut() {
-            worker.silent = now.since(worker.seen) > timeout;
+            worker.timed_out = now.since(worker.seen) > timeout;
         }
-        self.iter().filter(|(_, worker)| worker.silent).map(|(id, _)| id).collect()
+        self.iter().filter(|(_, worker)| worker.timed_out).map(|(id, _)| id).collect()
     }
 }
 
@@ -169,48 +169,48 @@ mod tests {
 
     const TIMEOUT: Millis = Millis(10);
 
-    fn two() -> Workers {
-        let mut workers = Workers::default();
+    fn two_workers() -> WorkerMembership {
+        let mut workers = WorkerMembership::default();
         workers.join(WorkerId(1), 4, Millis(0));
         workers.join(WorkerId(2), 0, Millis(0));
         workers
     }
 
     #[test]
-    fn silence_is_noticed_after_the_timeout() {
-        let mut workers = two();
-        assert_eq!(workers.silent(Millis(5), TIMEOUT), vec![]);
+    fn workers_time_out_without_heartbeats() {
+        let mut workers = two_workers();
+        assert_eq!(workers.mark_timed_out(Millis(5), TIMEOUT), vec![]);
         assert!(workers.touch(WorkerId(1), Millis(9)));
-        assert_eq!(workers.silent(Millis(10), TIMEOUT), vec![]);
-        assert_eq!(workers.silent(Millis(11), TIMEOUT), vec![WorkerId(2)]);
+        assert_eq!(workers.mark_timed_out(Millis(10), TIMEOUT), vec![]);
+        assert_eq!(workers.mark_timed_out(Millis(11), TIMEOUT), vec![WorkerId(2)]);
         assert!(workers.remove(WorkerId(2)) && !workers.touch(WorkerId(2), Millis(12)));
     }
 
     #[test]
-    fn a_leader_that_slept_gives_grace_once() {
-        let mut workers = two();
-        assert_eq!(workers.silent(Millis(1), TIMEOUT), vec![]);
-        assert_eq!(workers.silent(Millis(100), TIMEOUT), vec![]);
-        assert_eq!(workers.silent(Millis(110), TIMEOUT), vec![]);
-        assert_eq!(workers.silent(Millis(111), TIMEOUT), vec![WorkerId(1), WorkerId(2)]);
+    fn a_paused_leader_restarts_the_timeouts_once() {
+        let mut workers = two_workers();
+        assert_eq!(workers.mark_timed_out(Millis(1), TIMEOUT), vec![]);
+        assert_eq!(workers.mark_timed_out(Millis(100), TIMEOUT), vec![]);
+        assert_eq!(workers.mark_timed_out(Millis(110), TIMEOUT), vec![]);
+        assert_eq!(workers.mark_timed_out(Millis(111), TIMEOUT), vec![WorkerId(1), WorkerId(2)]);
     }
 
     #[test]
-    fn leaving_workers_take_no_leases() {
-        let mut workers = two();
+    fn draining_workers_accept_no_leases() {
+        let mut workers = two_workers();
         assert_eq!(workers.weight(WorkerId(2)), Some(1024));
         assert!(workers.drain(WorkerId(2)));
-        assert_eq!((workers.weight(WorkerId(2)), workers.taking()), (None, 1));
-        assert_eq!(workers.free_weight(WorkerId(1)), Some(4096));
+        assert_eq!((workers.weight(WorkerId(2)), workers.active_count()), (None, 1));
+        assert_eq!(workers.unreserved_weight(WorkerId(1)), Some(4096));
         assert!(!workers.drain(WorkerId(3)));
     }
 
     #[test]
     fn a_reserved_worker_keeps_its_weight_and_gets_nothing_new() {
-        let mut workers = two();
-        workers.reserve(WorkerId(1), Stage { job: "a".into(), number: 0 }, None);
-        assert_eq!((workers.weight(WorkerId(1)), workers.free_weight(WorkerId(1))), (Some(4096), None));
+        let mut workers = two_workers();
+        workers.reserve(WorkerId(1), StageId { job: "a".into(), number: 0 }, None);
+        assert_eq!((workers.weight(WorkerId(1)), workers.unreserved_weight(WorkerId(1))), (Some(4096), None));
         workers.release(WorkerId(1));
-        assert_eq!(workers.free_weight(WorkerId(1)), Some(4096));
+        assert_eq!(workers.unreserved_weight(WorkerId(1)), Some(4096));
     }
 }

@@ -6,58 +6,61 @@
 use std::fmt;
 use std::ops::Range;
 
-use crate::id::{Stage, Step, WorkerId};
+use crate::id::{StageId, Step, WorkerId};
 
 /// The kind of a [`SchedulingNote`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum What {
+pub enum SchedulingNoteKind {
     /// A worker was lost.
     Lost,
     /// A worker started draining.
-    Leaving,
+    Draining,
     /// A worker is preloading shards to join a running stage, or has finished doing so.
     Joining,
     /// Shards were assigned to different workers than in the previous step.
     Moved,
     /// A straggler's shards are being executed speculatively on other workers.
-    Doubled,
+    Speculated,
     /// A worker's share of shards changed because of its measured throughput.
     Paced,
     /// A shard failed or was returned, and is being retried.
     Retried,
     /// A worker was excluded from the job after a worker-local failure.
-    SetAside,
+    Excluded,
     /// A shard is suspected of crashing its workers and runs in isolation.
     Suspected,
 }
 
-impl What {
+impl SchedulingNoteKind {
     /// Returns whether the note reports a problem that may need attention.
-    pub fn is_trouble(self) -> bool {
-        matches!(self, What::Lost | What::Retried | What::SetAside | What::Suspected)
+    pub fn is_problem(self) -> bool {
+        matches!(
+            self,
+            SchedulingNoteKind::Lost | SchedulingNoteKind::Retried | SchedulingNoteKind::Excluded | SchedulingNoteKind::Suspected
+        )
     }
 
     /// Returns the stable, machine-readable name of this kind.
     pub fn name(self) -> &'static str {
         match self {
-            What::Lost => "lost",
-            What::Leaving => "leaving",
-            What::Joining => "joining",
-            What::Moved => "moved",
-            What::Doubled => "doubled",
-            What::Paced => "paced",
-            What::Retried => "retried",
-            What::SetAside => "set aside",
-            What::Suspected => "suspected",
+            SchedulingNoteKind::Lost => "lost",
+            SchedulingNoteKind::Draining => "leaving",
+            SchedulingNoteKind::Joining => "joining",
+            SchedulingNoteKind::Moved => "moved",
+            SchedulingNoteKind::Speculated => "doubled",
+            SchedulingNoteKind::Paced => "paced",
+            SchedulingNoteKind::Retried => "retried",
+            SchedulingNoteKind::Excluded => "set aside",
+            SchedulingNoteKind::Suspected => "suspected",
         }
     }
 }
 
 /// A record of a scheduling event in a stage.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct SchedulingNote {
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The current or most recent step.
     pub step: Option<Step>,
     /// The worker concerned, if any.
@@ -65,30 +68,30 @@ pub struct Note {
     /// The shards concerned.
     pub shards: Vec<Range<u32>>,
     /// The kind of event.
-    pub what: What,
+    pub kind: SchedulingNoteKind,
     /// A one-sentence description for the job's log.
     pub text: String,
 }
 
 /// Formats shard ranges as `shards 4..9, 12, 20..23`. A long list is truncated and followed by the total number of
 /// shards.
-pub struct Shards<'a>(pub &'a [Range<u32>]);
+pub struct DisplayShards<'a>(pub &'a [Range<u32>]);
 
 /// Maximum number of ranges that are listed.
-const SHOWN: usize = 6;
+const MAX_LISTED_RANGES: usize = 6;
 
-impl fmt::Display for Shards<'_> {
+impl fmt::Display for DisplayShards<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let single = matches!(self.0, [range] if range.len() == 1);
         f.write_str(if single { "shard " } else { "shards " })?;
-        for (place, range) in self.0.iter().take(SHOWN).enumerate() {
-            let comma = if place > 0 { ", " } else { "" };
+        for (index, range) in self.0.iter().take(MAX_LISTED_RANGES).enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
             match range.len() {
                 1 => write!(f, "{comma}{}", range.start)?,
                 _ => write!(f, "{comma}{}..{}", range.start, range.end)?,
             }
         }
-        if self.0.len() > SHOWN {
+        if self.0.len() > MAX_LISTED_RANGES {
             let all: usize = self.0.iter().map(ExactSizeIterator::len).sum();
             write!(f, " and others, {all} in total")?;
         }
@@ -103,10 +106,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_are_written_for_people() {
-        assert_eq!(Shards(&[4..5]).to_string(), "shard 4");
-        assert_eq!(Shards(&[4..9, 12..13]).to_string(), "shards 4..9, 12");
+    fn shard_ranges_are_formatted_and_truncated() {
+        assert_eq!(DisplayShards(&[4..5]).to_string(), "shard 4");
+        assert_eq!(DisplayShards(&[4..9, 12..13]).to_string(), "shards 4..9, 12");
         let many: Vec<_> = (0..8).map(|i| i * 4..i * 4 + 2).collect();
-        assert_eq!(Shards(&many).to_string(), "shards 0..2, 4..6, 8..10, 12..14, 16..18, 20..22 and others, 16 in total");
+        assert_eq!(DisplayShards(&many).to_string(), "shards 0..2, 4..6, 8..10, 12..14, 16..18, 20..22 and others, 16 in total");
     }
 }

@@ -9,7 +9,7 @@ use crate::id::Millis;
 /// Scheduler configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Options {
+pub struct SchedulingOptions {
     /// A worker that sends no message for longer than this is considered lost.
     pub heartbeat_timeout: Millis,
     /// Maximum number of attempts per shard before the job fails. 0 is treated as 1.
@@ -39,7 +39,7 @@ pub struct Options {
     pub pace_recovery: Millis,
 }
 
-impl Default for Options {
+impl Default for SchedulingOptions {
     fn default() -> Self {
         Self {
             heartbeat_timeout: Millis(10_000),

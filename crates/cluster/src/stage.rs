@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::id::{Stage, Step};
+use crate::id::{StageId, Step};
 
 /// The shards of a stage, and the constraints on how they are distributed among workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct StagePlan {
     pub boundaries: Vec<u32>,
     /// Cache affinity key of the encoded view. Workers get the shards that they held in an earlier stage with the same
     /// key, so that they can reuse their caches.
-    pub sticky: Option<u64>,
+    pub affinity_key: Option<u64>,
     /// Maximum number of workers, or `None` to use all of them.
     pub max_workers: Option<u32>,
     /// The name of the phase that the stage belongs to. If it is empty, messages refer to the stage by its number.
@@ -49,8 +49,8 @@ pub enum PlanError {
 
 impl StagePlan {
     /// Creates a plan for the shards of a dataset whose load units start at `boundaries`.
-    pub fn shards(shards: u32, boundaries: Vec<u32>, sticky: Option<u64>) -> Self {
-        Self { shards, boundaries, sticky, max_workers: None, phase: String::new() }
+    pub fn shards(shards: u32, boundaries: Vec<u32>, affinity_key: Option<u64>) -> Self {
+        Self { shards, boundaries, affinity_key, max_workers: None, phase: String::new() }
     }
 
     /// Creates a plan for `count` one-off tasks, each of which can run on any worker.
@@ -65,12 +65,12 @@ impl StagePlan {
 
     /// Sets the name of the phase that the stage belongs to.
     #[must_use]
-    pub fn of_phase(self, phase: impl Into<String>) -> Self {
+    pub fn with_phase(self, phase: impl Into<String>) -> Self {
         Self { phase: phase.into(), ..self }
     }
 
     /// Returns the display name of the stage: `phase train`, or `stage JOB/NUMBER` if no phase is set.
-    pub fn name(&self, stage: &Stage) -> String {
+    pub fn name(&self, stage: &StageId) -> String {
         if self.phase.is_empty() { format!("stage {stage}") } else { format!("phase {}", self.phase) }
     }
 
@@ -100,7 +100,7 @@ impl StagePlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StageProgress {
     /// The stage.
-    pub stage: Stage,
+    pub stage: StageId,
     /// The current or last step; `None` before the first.
     pub step: Option<Step>,
     /// Total number of shards in the stage.
@@ -118,17 +118,17 @@ pub struct StageProgress {
 }
 
 /// Returns a list that contains only `range`.
-pub(crate) fn only(range: Range<u32>) -> Vec<Range<u32>> {
+pub(crate) fn single_range(range: Range<u32>) -> Vec<Range<u32>> {
     std::iter::once(range).collect()
 }
 
 /// Returns the total number of shards in `ranges`.
-pub(crate) fn count(ranges: &[Range<u32>]) -> u32 {
+pub(crate) fn count_shards(ranges: &[Range<u32>]) -> u32 {
     ranges.iter().map(|range| range.end - range.start).sum()
 }
 
 /// Appends a range, merging it with the last one if they are adjacent.
-pub(crate) fn push_joined(ranges: &mut Vec<Range<u32>>, range: Range<u32>) {
+pub(crate) fn push_merged(ranges: &mut Vec<Range<u32>>, range: Range<u32>) {
     match ranges.last_mut() {
         Some(last) if last.end == range.start => last.end = range.end,
         _ => ranges.push(range),
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_always_hold_both_ends() {
+    fn cuts_always_include_both_ends() {
         let check = |shards, boundaries: &[u32], expected: &[u32]| {
             let plan = StagePlan::shards(shards, boundaries.to_vec(), None);
             assert_eq!(plan.cuts(), Ok(expected.to_vec()));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_plans_are_refused() {
+    fn invalid_plans_are_rejected() {
         let plan = StagePlan::shards(10, vec![0, 5, 5], None);
         assert_eq!(plan.cuts(), Err(PlanError::Descending { before: 5, after: 5 }));
         let plan = StagePlan::shards(10, vec![0, 11], None);
@@ -164,12 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn touching_ranges_join() {
+    fn adjacent_ranges_are_merged() {
         let mut ranges = Vec::new();
-        push_joined(&mut ranges, 0..2);
-        push_joined(&mut ranges, 2..3);
-        push_joined(&mut ranges, 5..6);
+        push_merged(&mut ranges, 0..2);
+        push_merged(&mut ranges, 2..3);
+        push_merged(&mut ranges, 5..6);
         assert_eq!(ranges, vec![0..3, 5..6]);
-        assert_eq!(count(&ranges), 4);
+        assert_eq!(count_shards(&ranges), 4);
     }
 }

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use sheaf_cluster::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, PartialHolders};
-use sheaf_cluster::{Command, Engine, Event, Millis, Options, Stage, StagePlan, Step, Term, Token, WorkerId};
+use sheaf_cluster::{
+    FencingToken, Millis, SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions, StageId, StagePlan, Step,
+    Term, WorkerId,
+};
 
 const SHARDS: u32 = 37;
 const STEPS: u32 = 12;
@@ -15,10 +18,10 @@ const STEPS: u32 = 12;
 /// Work that a worker has been given and not done yet.
 #[derive(Debug, Clone)]
 enum WorkerTask {
-    Prepare(Token),
-    Compute(Step, Token, Vec<Range<u32>>),
-    Report(Step, Token, Range<u32>),
-    Reduce(Step, Token, u32, PartialHolders),
+    Prepare(FencingToken),
+    Compute(Step, FencingToken, Vec<Range<u32>>),
+    Report(Step, FencingToken, Range<u32>),
+    Reduce(Step, FencingToken, u32, PartialHolders),
 }
 
 /// The faults that the simulation met, over all seeds.
@@ -27,16 +30,16 @@ struct FaultCounts {
     owners_killed: u32,
     holders_drained: u32,
     aborts: u32,
-    refused_sums: u32,
+    rejected_sums: u32,
     early_results: u32,
     reassigned: u32,
 }
 
 struct ExchangeWorld<'a> {
     random: u64,
-    engine: Engine,
+    engine: SchedulerStateMachine,
     now: u64,
-    stage: Stage,
+    stage: StageId,
     step: Step,
     partitions: Vec<u32>,
     joined: u64,
@@ -44,9 +47,9 @@ struct ExchangeWorld<'a> {
     held: BTreeMap<WorkerId, BTreeSet<(Step, u32, u32)>>,
     tasks: Vec<(WorkerId, WorkerTask)>,
     /// Events that were delivered, and may be delivered again.
-    delivered: Vec<Event>,
+    delivered: Vec<SchedulerEvent>,
     /// The number of times that each shard was merged, for each result that an owner has computed.
-    computed: BTreeMap<(Token, u32), Vec<u32>>,
+    computed: BTreeMap<(FencingToken, u32), Vec<u32>>,
     accepted: BTreeMap<u32, Vec<u32>>,
     owners: BTreeSet<WorkerId>,
     /// The partitions that have been given to an owner in this step.
@@ -60,35 +63,35 @@ struct ExchangeWorld<'a> {
 }
 
 impl ExchangeWorld<'_> {
-    fn draw(&mut self, bound: usize) -> usize {
+    fn random_below(&mut self, bound: usize) -> usize {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 33) as usize % bound
     }
 
-    fn wrap(&self, step: Step, body: ExchangeEvent) -> Event {
-        Event::Exchange(ExchangeMessage { stage: self.stage.clone(), step, body })
+    fn wrap(&self, step: Step, body: ExchangeEvent) -> SchedulerEvent {
+        SchedulerEvent::Exchange(ExchangeMessage { stage: self.stage.clone(), step, body })
     }
 
     fn join(&mut self) {
         self.joined += 1;
         let worker = WorkerId(self.joined);
         self.held.insert(worker, BTreeSet::new());
-        self.tell(Event::WorkerJoined { worker, threads: 1 });
+        self.handle_event(SchedulerEvent::WorkerJoined { worker, threads: 1 });
     }
 
     fn begin_step(&mut self) {
         self.step = self.step.next();
-        self.partitions = (0..7).filter(|partition| *partition == 0 || self.draw(4) > 0).collect();
+        self.partitions = (0..7).filter(|partition| *partition == 0 || self.random_below(4) > 0).collect();
         (self.accepted, self.owners, self.assigned, self.covered, self.is_disturbed) = Default::default();
-        self.tell(self.wrap(self.step, ExchangeEvent::StepReady { partitions: self.partitions.clone() }));
+        self.handle_event(self.wrap(self.step, ExchangeEvent::StepReady { partitions: self.partitions.clone() }));
     }
 
-    fn tell(&mut self, event: Event) {
+    fn handle_event(&mut self, event: SchedulerEvent) {
         let mut has_ended = false;
         for command in self.engine.handle(event.clone(), Millis(self.now)) {
             has_ended |= self.execute(&event, command);
         }
-        if matches!(event, Event::SumArrived { .. } | Event::Exchange(_)) {
+        if matches!(event, SchedulerEvent::SumArrived { .. } | SchedulerEvent::Exchange(_)) {
             self.delivered.push(event);
         }
         if has_ended && self.completed < STEPS {
@@ -97,13 +100,13 @@ impl ExchangeWorld<'_> {
     }
 
     /// Returns whether the command ends the step.
-    fn execute(&mut self, event: &Event, command: Command) -> bool {
+    fn execute(&mut self, event: &SchedulerEvent, command: SchedulerCommand) -> bool {
         match command {
-            Command::OpenStage { worker, token, .. } => self.tasks.push((worker, WorkerTask::Prepare(token))),
-            Command::Compute { worker, step, token, ranges, .. } => {
+            SchedulerCommand::OpenStage { worker, token, .. } => self.tasks.push((worker, WorkerTask::Prepare(token))),
+            SchedulerCommand::Compute { worker, step, token, ranges, .. } => {
                 self.tasks.push((worker, WorkerTask::Compute(step, token, ranges)));
             }
-            Command::Exchange(ExchangeMessage { step, body, .. }) => {
+            SchedulerCommand::Exchange(ExchangeMessage { step, body, .. }) => {
                 assert_eq!(step, self.step);
                 match (body, event) {
                     (ExchangeCommand::Reduce { worker, token, partition, holders }, _) => {
@@ -114,7 +117,7 @@ impl ExchangeWorld<'_> {
                     }
                     (
                         ExchangeCommand::AcceptResult { partition },
-                        Event::Exchange(ExchangeMessage { body: ExchangeEvent::Reduced { token, .. }, .. }),
+                        SchedulerEvent::Exchange(ExchangeMessage { body: ExchangeEvent::Reduced { token, .. }, .. }),
                     ) => {
                         self.counts.early_results += u32::from(self.covered < SHARDS);
                         let result = self.computed[&(*token, partition)].clone();
@@ -128,16 +131,16 @@ impl ExchangeWorld<'_> {
                     other => panic!("{other:?}"),
                 }
             }
-            Command::CompleteStep { step, .. } => {
+            SchedulerCommand::CompleteStep { step, .. } => {
                 assert_eq!((step, self.accepted.keys().copied().collect::<Vec<_>>()), (self.step, self.partitions.clone()));
                 assert!(self.accepted.values().all(|counts| *counts == [1; SHARDS as usize]), "{:?}", self.accepted);
                 self.completed += 1;
                 return true;
             }
-            Command::DrainDone { worker } => self.remove(worker),
-            Command::RefuseSum { .. } => self.counts.refused_sums += 1,
-            Command::AcceptSum { range, .. } => self.covered += range.len() as u32,
-            Command::StartJob { .. } | Command::Note(_) => {}
+            SchedulerCommand::DrainDone { worker } => self.remove(worker),
+            SchedulerCommand::RejectSum { .. } => self.counts.rejected_sums += 1,
+            SchedulerCommand::AcceptSum { range, .. } => self.covered += range.len() as u32,
+            SchedulerCommand::StartJob { .. } | SchedulerCommand::Note(_) => {}
             other => panic!("{other:?}"),
         }
         false
@@ -148,15 +151,15 @@ impl ExchangeWorld<'_> {
         self.tasks.retain(|(owner, _)| *owner != worker);
     }
 
-    fn work(&mut self, worker: WorkerId, task: WorkerTask) {
+    fn run_task(&mut self, worker: WorkerId, task: WorkerTask) {
         let stage = self.stage.clone();
         let event = match task {
-            WorkerTask::Prepare(token) => Event::Prepared { worker, stage, token },
+            WorkerTask::Prepare(token) => SchedulerEvent::Prepared { worker, stage, token },
             WorkerTask::Compute(step, token, ranges) => {
                 self.held.get_mut(&worker).unwrap().extend(ranges.iter().map(|range| (step, range.start, range.end)));
                 return self.tasks.extend(ranges.into_iter().map(|range| (worker, WorkerTask::Report(step, token, range))));
             }
-            WorkerTask::Report(step, token, range) => Event::SumArrived { worker, stage, step, token, range, digest: 0 },
+            WorkerTask::Report(step, token, range) => SchedulerEvent::SumArrived { worker, stage, step, token, range, digest: 0 },
             WorkerTask::Reduce(step, token, partition, holders) => {
                 let (mut counts, mut is_missing, mut must_wait) = (vec![0; SHARDS as usize], false, false);
                 for (holder, range) in holders.iter().flat_map(|(holder, ranges)| ranges.iter().map(move |range| (holder, range)))
@@ -172,7 +175,7 @@ impl ExchangeWorld<'_> {
                         .tasks
                         .extend(is_current.then_some((worker, WorkerTask::Reduce(step, token, partition, holders))));
                 }
-                if is_missing || self.draw(60) == 0 {
+                if is_missing || self.random_below(60) == 0 {
                     // An abort is not justified if the scheduler released a holder too early.
                     self.is_disturbed |= !is_missing && step == self.step;
                     self.wrap(step, ExchangeEvent::Failed { worker, token, message: "unreachable".into() })
@@ -182,37 +185,37 @@ impl ExchangeWorld<'_> {
                 }
             }
         };
-        self.tell(event);
+        self.handle_event(event);
     }
 
     /// Performs one random action.
     fn run_round(&mut self, has_faults: bool) {
-        let pick = self.draw(self.held.len().max(1));
-        match (self.draw(if has_faults { 100 } else { 80 }), self.held.keys().nth(pick).copied()) {
+        let pick = self.random_below(self.held.len().max(1));
+        match (self.random_below(if has_faults { 100 } else { 80 }), self.held.keys().nth(pick).copied()) {
             (_, None) | (80..=82, _) => self.join(),
             (83, Some(worker)) => {
                 self.counts.owners_killed += u32::from(self.owners.contains(&worker));
                 self.is_disturbed = true;
                 self.remove(worker);
-                self.tell(Event::WorkerLost { worker, reason: "killed".into() });
+                self.handle_event(SchedulerEvent::WorkerLost { worker, reason: "killed".into() });
             }
             (84, Some(worker)) => {
                 self.counts.holders_drained += u32::from(self.owners.contains(&worker));
-                self.tell(Event::DrainRequested { worker });
+                self.handle_event(SchedulerEvent::DrainRequested { worker });
             }
             (85..=92, _) => {
-                let index = self.draw(self.delivered.len());
-                self.tell(self.delivered[index].clone());
+                let index = self.random_below(self.delivered.len());
+                self.handle_event(self.delivered[index].clone());
             }
             (93.., _) => {
                 self.now += 400;
-                self.tell(Event::Tick);
+                self.handle_event(SchedulerEvent::Tick);
             }
             _ if self.tasks.is_empty() => self.join(),
             _ => {
-                let index = self.draw(self.tasks.len());
+                let index = self.random_below(self.tasks.len());
                 let (worker, task) = self.tasks.swap_remove(index);
-                self.work(worker, task);
+                self.run_task(worker, task);
             }
         }
     }
@@ -220,11 +223,11 @@ impl ExchangeWorld<'_> {
 
 fn simulate(seed: u64, counts: &mut FaultCounts) {
     // Random kills must not confirm a poison shard here, and heartbeats are not simulated.
-    let options = Options { heartbeat_timeout: Millis(1 << 40), max_attempts: 1_000, ..Options::default() };
-    let stage = Stage { job: "job".into(), number: seed as u32 % 3 };
+    let options = SchedulingOptions { heartbeat_timeout: Millis(1 << 40), max_attempts: 1_000, ..SchedulingOptions::default() };
+    let stage = StageId { job: "job".into(), number: seed as u32 % 3 };
     let mut world = ExchangeWorld {
         random: seed,
-        engine: Engine::new(options, Term(1)),
+        engine: SchedulerStateMachine::new(options, Term(1)),
         now: 0,
         stage: stage.clone(),
         step: Step(0),
@@ -244,8 +247,8 @@ fn simulate(seed: u64, counts: &mut FaultCounts) {
     };
     (0..=seed % 8).for_each(|_| world.join());
     let (job, namespace) = (stage.job.clone(), "default".to_owned());
-    world.tell(Event::JobQueued { job, namespace, priority: 0, deadline: None, submitted: Millis(0) });
-    world.tell(Event::StageOpened { stage, plan: StagePlan::tasks(SHARDS) });
+    world.handle_event(SchedulerEvent::JobQueued { job, namespace, priority: 0, deadline: None, submitted: Millis(0) });
+    world.handle_event(SchedulerEvent::StageOpened { stage, plan: StagePlan::tasks(SHARDS) });
     world.begin_step();
     for round in 0..20_000 {
         if world.completed == STEPS {
@@ -260,7 +263,7 @@ fn simulate(seed: u64, counts: &mut FaultCounts) {
 fn every_partition_merges_every_shard_once_through_kills_drains_and_joins() {
     let mut counts = FaultCounts::default();
     (0..400).for_each(|seed| simulate(seed, &mut counts));
-    let FaultCounts { owners_killed, holders_drained, aborts, refused_sums, early_results, reassigned } = counts;
+    let FaultCounts { owners_killed, holders_drained, aborts, rejected_sums: refused_sums, early_results, reassigned } = counts;
     assert!(
         [owners_killed, holders_drained, aborts, refused_sums, early_results, reassigned].iter().all(|count| *count >= 50),
         "{counts:?}"

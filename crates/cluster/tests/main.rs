@@ -1,10 +1,10 @@
 //! The integration tests of `cluster`, linked as one binary. A new file needs a `mod` line here.
 
-mod clockwork;
-mod world;
+mod random_cluster;
+mod timed_cluster;
 
 mod durable;
 mod exchange;
 mod properties;
 mod scale;
-mod times;
+mod timing;

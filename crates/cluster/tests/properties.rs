@@ -4,34 +4,34 @@
 //! The simulator (`world/mod.rs`) checks every command against a simple reference model. The faults then stop, and
 //! every job must finish.
 
-use crate::world::{Op, World};
+use crate::random_cluster::{RandomCluster, SimulatedOp};
 use proptest::prelude::*;
 use sheaf_cluster::Term;
 
-fn op() -> impl Strategy<Value = Op> {
+fn op() -> impl Strategy<Value = SimulatedOp> {
     let pick = any::<u16>;
     prop_oneof![
-        3 => (1_u32..5).prop_map(Op::Join),
-        2 => pick().prop_map(Op::Kill),
-        1 => pick().prop_map(Op::Rejoin),
-        1 => pick().prop_map(Op::Drain),
-        2 => pick().prop_map(Op::Stall),
-        2 => pick().prop_map(Op::Resume),
-        6 => pick().prop_map(Op::Prepare),
-        12 => (pick(), pick()).prop_map(|(worker, block)| Op::Deliver(worker, block)),
-        6 => pick().prop_map(Op::DeliverAll),
-        4 => pick().prop_map(Op::Repeat),
-        4 => (pick(), pick()).prop_map(|(sent, piece)| Op::Overlap(sent, piece)),
-        2 => (pick(), pick()).prop_map(|(sent, worker)| Op::Forge(sent, worker)),
-        2 => (pick(), pick()).prop_map(|(worker, shard)| Op::FailShard(worker, shard)),
-        1 => pick().prop_map(Op::Return),
-        3 => (0_u64..4_000).prop_map(Op::Tick),
-        2 => (0_u8..3, -1_i32..2).prop_map(|(namespace, priority)| Op::Queue(namespace, priority)),
-        1 => pick().prop_map(Op::Cancel),
-        8 => (pick(), pick()).prop_map(|(job, plan)| Op::Drive(job, plan)),
-        2 => pick().prop_map(Op::Finish),
-        2 => pick().prop_map(Op::Nonsense),
-        1 => Just(Op::NewLeader),
+        3 => (1_u32..5).prop_map(SimulatedOp::Join),
+        2 => pick().prop_map(SimulatedOp::Kill),
+        1 => pick().prop_map(SimulatedOp::Rejoin),
+        1 => pick().prop_map(SimulatedOp::Drain),
+        2 => pick().prop_map(SimulatedOp::Stall),
+        2 => pick().prop_map(SimulatedOp::Resume),
+        6 => pick().prop_map(SimulatedOp::Prepare),
+        12 => (pick(), pick()).prop_map(|(worker, block)| SimulatedOp::Deliver(worker, block)),
+        6 => pick().prop_map(SimulatedOp::DeliverAll),
+        4 => pick().prop_map(SimulatedOp::Repeat),
+        4 => (pick(), pick()).prop_map(|(sent, piece)| SimulatedOp::Overlap(sent, piece)),
+        2 => (pick(), pick()).prop_map(|(sent, worker)| SimulatedOp::Forge(sent, worker)),
+        2 => (pick(), pick()).prop_map(|(worker, shard)| SimulatedOp::FailShard(worker, shard)),
+        1 => pick().prop_map(SimulatedOp::Return),
+        3 => (0_u64..4_000).prop_map(SimulatedOp::Tick),
+        2 => (0_u8..3, -1_i32..2).prop_map(|(namespace, priority)| SimulatedOp::Queue(namespace, priority)),
+        1 => pick().prop_map(SimulatedOp::Cancel),
+        8 => (pick(), pick()).prop_map(|(job, plan)| SimulatedOp::Drive(job, plan)),
+        2 => pick().prop_map(SimulatedOp::Finish),
+        2 => pick().prop_map(SimulatedOp::InvalidEvent),
+        1 => Just(SimulatedOp::NewLeader),
     ]
 }
 
@@ -40,19 +40,19 @@ proptest! {
 
     /// Checks safety after every event, and that every job ends once the faults stop.
     #[test]
-    fn whatever_happens_steps_are_exact_and_jobs_end(ops in prop::collection::vec(op(), 1..160)) {
-        let mut world = World::new(Term(1));
+    fn every_shard_counts_once_and_jobs_end_under_any_faults(ops in prop::collection::vec(op(), 1..160)) {
+        let mut world = RandomCluster::new(Term(1));
         for op in ops {
-            world.act(op);
+            world.apply(op);
         }
-        world.calm();
+        world.run_to_completion();
     }
 
     /// The same events at the same times give the same commands.
     #[test]
     fn histories_replay_identically(ops in prop::collection::vec(op(), 1..80)) {
-        let mut world = World::new(Term(1));
-        ops.into_iter().for_each(|op| world.act(op));
+        let mut world = RandomCluster::new(Term(1));
+        ops.into_iter().for_each(|op| world.apply(op));
         world.replay();
     }
 }

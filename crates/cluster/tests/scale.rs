@@ -6,62 +6,66 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use sheaf_cluster::coverage::cover;
-use sheaf_cluster::{Command, Engine, Event, Millis, Options, Stage, StagePlan, Step, Term, Token, WorkerId};
+use sheaf_cluster::coverage::covering_blocks;
+use sheaf_cluster::{
+    FencingToken, Millis, SchedulerCommand, SchedulerEvent, SchedulerStateMachine, SchedulingOptions, StageId, StagePlan, Step,
+    Term, WorkerId,
+};
 
 const WORKERS: u64 = 1_000;
 const SHARDS: u32 = 100_000;
 
 struct Cluster {
-    engine: Engine,
-    stage: Stage,
-    orders: Vec<(WorkerId, Token, Vec<Range<u32>>)>,
+    engine: SchedulerStateMachine,
+    stage: StageId,
+    assignments: Vec<(WorkerId, FencingToken, Vec<Range<u32>>)>,
     completed: usize,
-    opened: BTreeMap<WorkerId, (Token, Stage)>,
+    opened: BTreeMap<WorkerId, (FencingToken, StageId)>,
     computed: BTreeMap<WorkerId, u32>,
 }
 
 impl Cluster {
     fn new(unit: usize) -> Self {
-        Self::of(WORKERS, unit)
+        Self::with_workers(WORKERS, unit)
     }
 
-    fn of(workers: u64, unit: usize) -> Self {
-        let stage = Stage { job: "a".into(), number: 0 };
+    fn with_workers(workers: u64, unit: usize) -> Self {
+        let stage = StageId { job: "a".into(), number: 0 };
         let (orders, computed) = (Vec::new(), BTreeMap::new());
-        let engine = Engine::new(Options::default(), Term(1));
-        let mut cluster = Cluster { engine, stage: stage.clone(), orders, completed: 0, opened: BTreeMap::new(), computed };
+        let engine = SchedulerStateMachine::new(SchedulingOptions::default(), Term(1));
+        let mut cluster =
+            Cluster { engine, stage: stage.clone(), assignments: orders, completed: 0, opened: BTreeMap::new(), computed };
         for worker in 1..=workers {
-            cluster.tell(Event::WorkerJoined { worker: WorkerId(worker), threads: 16 });
+            cluster.handle_event(SchedulerEvent::WorkerJoined { worker: WorkerId(worker), threads: 16 });
         }
         let (job, namespace, submitted) = ("a".into(), "n".to_owned(), Millis(0));
-        cluster.tell(Event::JobQueued { job, namespace, priority: 0, deadline: None, submitted });
+        cluster.handle_event(SchedulerEvent::JobQueued { job, namespace, priority: 0, deadline: None, submitted });
         let plan = StagePlan::shards(SHARDS, (0..SHARDS).step_by(unit).collect(), Some(1));
-        cluster.tell(Event::StageOpened { stage, plan });
+        cluster.handle_event(SchedulerEvent::StageOpened { stage, plan });
         cluster
     }
 
-    fn tell(&mut self, event: Event) {
+    fn handle_event(&mut self, event: SchedulerEvent) {
         for command in self.engine.handle(event, Millis(0)) {
             match command {
-                Command::Compute { worker, token, ranges, .. } => self.orders.push((worker, token, ranges)),
-                Command::CompleteStep { .. } => self.completed += 1,
-                Command::OpenStage { worker, stage, token, .. } => {
+                SchedulerCommand::Compute { worker, token, ranges, .. } => self.assignments.push((worker, token, ranges)),
+                SchedulerCommand::CompleteStep { .. } => self.completed += 1,
+                SchedulerCommand::OpenStage { worker, stage, token, .. } => {
                     self.opened.insert(worker, (token, stage));
                 }
-                Command::Accept { .. } | Command::StartJob { .. } | Command::Note(_) => {}
+                SchedulerCommand::Accept { .. } | SchedulerCommand::StartJob { .. } | SchedulerCommand::Note(_) => {}
                 other => panic!("{other:?}"),
             }
         }
     }
 
     fn begin(&mut self, step: u64) {
-        self.tell(Event::StepReady { stage: self.stage.clone(), step: Step(step) });
+        self.handle_event(SchedulerEvent::StepReady { stage: self.stage.clone(), step: Step(step) });
     }
 
-    fn lose(&mut self, worker: WorkerId) {
-        self.orders.retain(|(to, _, _)| *to != worker);
-        self.tell(Event::WorkerLost { worker, reason: "killed".to_owned() });
+    fn kill_worker(&mut self, worker: WorkerId) {
+        self.assignments.retain(|(to, _, _)| *to != worker);
+        self.handle_event(SchedulerEvent::WorkerLost { worker, reason: "killed".to_owned() });
     }
 
     /// Delivers all assigned shards, one per block if `single` is set and otherwise in the fewest blocks. Returns the
@@ -69,14 +73,18 @@ impl Cluster {
     fn deliver(&mut self, step: u64, single: bool) -> usize {
         let mut blocks = 0;
         // Suspect shards are assigned one at a time as workers become idle, so the list can grow during the loop.
-        while let Some((worker, token, ranges)) = self.orders.pop() {
+        while let Some((worker, token, ranges)) = self.assignments.pop() {
             for range in ranges {
                 *self.computed.entry(worker).or_default() += range.end - range.start;
-                let whole = if single { range.flat_map(|s| cover(s..s + 1, SHARDS)).collect() } else { cover(range, SHARDS) };
-                blocks += whole.len();
-                for block in whole {
+                let covering = if single {
+                    range.flat_map(|s| covering_blocks(s..s + 1, SHARDS)).collect()
+                } else {
+                    covering_blocks(range, SHARDS)
+                };
+                blocks += covering.len();
+                for block in covering {
                     let (stage, step) = (self.stage.clone(), Step(step));
-                    self.tell(Event::BlockArrived { worker, stage, step, token, block, digest: 0 });
+                    self.handle_event(SchedulerEvent::BlockArrived { worker, stage, step, token, block, digest: 0 });
                 }
             }
         }
@@ -88,7 +96,7 @@ impl Cluster {
 fn a_thousand_workers_share_a_hundred_thousand_shards() {
     let mut cluster = Cluster::new(1);
     cluster.begin(0);
-    assert_eq!(cluster.orders.len(), WORKERS as usize);
+    assert_eq!(cluster.assignments.len(), WORKERS as usize);
     let blocks = cluster.deliver(0, false);
     assert_eq!(cluster.completed, 1);
     assert!(blocks < 10 * WORKERS as usize, "{blocks} blocks");
@@ -101,15 +109,15 @@ fn a_thousand_workers_share_a_hundred_thousand_shards() {
 }
 
 #[test]
-fn many_of_them_die_one_by_one_and_come_back() {
+fn steps_complete_when_many_workers_die_and_rejoin() {
     let mut cluster = Cluster::new(16);
     cluster.begin(0);
     for worker in 1..=WORKERS / 5 {
-        cluster.lose(WorkerId(worker * 2));
+        cluster.kill_worker(WorkerId(worker * 2));
     }
     cluster.deliver(0, false);
     for worker in 1..=WORKERS / 5 {
-        cluster.tell(Event::WorkerJoined { worker: WorkerId(worker * 2), threads: 16 });
+        cluster.handle_event(SchedulerEvent::WorkerJoined { worker: WorkerId(worker * 2), threads: 16 });
     }
     cluster.begin(1);
     cluster.deliver(1, false);
@@ -123,24 +131,24 @@ fn many_of_them_die_one_by_one_and_come_back() {
 /// any worker, and 20 on average.
 #[test]
 fn blocks_stay_few_after_fifty_kills_and_joins() {
-    let mut cluster = Cluster::of(100, 16);
+    let mut cluster = Cluster::with_workers(100, 16);
     for round in 0..50 {
         cluster.begin(round);
-        cluster.lose(WorkerId(round * 2 + 1));
+        cluster.kill_worker(WorkerId(round * 2 + 1));
         cluster.deliver(round, false);
         let worker = WorkerId(1_000 + round);
-        cluster.tell(Event::WorkerJoined { worker, threads: 16 });
+        cluster.handle_event(SchedulerEvent::WorkerJoined { worker, threads: 16 });
         let (token, stage) = cluster.opened.remove(&worker).expect("it is asked to prepare");
-        cluster.tell(Event::Prepared { worker, stage, token });
+        cluster.handle_event(SchedulerEvent::Prepared { worker, stage, token });
     }
     cluster.begin(50);
-    let blocks = |ranges: &[Range<u32>]| ranges.iter().map(|range| cover(range.clone(), SHARDS).len()).sum::<usize>();
-    let counts: Vec<usize> = cluster.orders.iter().map(|(_, _, ranges)| blocks(ranges)).collect();
+    let blocks = |ranges: &[Range<u32>]| ranges.iter().map(|range| covering_blocks(range.clone(), SHARDS).len()).sum::<usize>();
+    let counts: Vec<usize> = cluster.assignments.iter().map(|(_, _, ranges)| blocks(ranges)).collect();
     let (most, all) = (counts.iter().max().copied().unwrap_or(0), counts.iter().sum::<usize>());
     println!("after 50 kills and 50 joins of 100 workers: {all} blocks, at most {most} from one worker");
-    assert_eq!(cluster.orders.len(), 100);
+    assert_eq!(cluster.assignments.len(), 100);
     let levels = SHARDS.next_power_of_two().trailing_zeros() as usize;
-    assert!(most <= 3 * levels && all <= 20 * cluster.orders.len(), "{most} from one worker, {all} from all");
+    assert!(most <= 3 * levels && all <= 20 * cluster.assignments.len(), "{most} from one worker, {all} from all");
     cluster.deliver(50, false);
     assert_eq!(cluster.completed, 51);
 }

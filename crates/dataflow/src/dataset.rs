@@ -9,12 +9,12 @@ use std::ops::Range;
 use arrow::datatypes::SchemaRef;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use sheaf_job::{JobError, Param};
+use sheaf_formats::types::{self, ColumnSpec};
+use sheaf_job::{JobError, JobParam};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
 
-use crate::error::DataError;
-use crate::pin::PinnedFile;
-pub use crate::source::{QueryTable, Source, Stated, Surveyed, Unit, View};
-use crate::types::{self, ColumnSpec};
+pub use sheaf_formats::source::{DatasetSource, LoadUnit, MetadataColumns, QueryTable, StoredView, TableSurvey};
 
 /// Format version of the dataset descriptor.
 pub const FORMAT: u32 = 1;
@@ -23,7 +23,7 @@ pub const SHARD_ROWS: u32 = 65_536;
 /// Lower bound of the automatically chosen shard size. A job may set a smaller one.
 pub const SHARD_ROWS_FLOOR: u32 = 1_024;
 /// The message of the error for a dataset without rows.
-pub const NO_ROWS: &str = "prepare gives no rows";
+pub const NO_ROWS: &str = "`prepare` returns no rows";
 /// Size limit for the numeric values of one shard, in bytes.
 const SHARD_BYTES: u64 = 64 << 20;
 
@@ -36,7 +36,7 @@ pub struct Dataset {
     /// Name of the table in SQL; part of physical row ids.
     pub table: String,
     /// The kind of files that back the dataset.
-    pub source: Source,
+    pub source: DatasetSource,
     /// Files in global order.
     pub files: Vec<PinnedFile>,
     /// Columns of the files.
@@ -46,9 +46,9 @@ pub struct Dataset {
     pub sql: Option<String>,
     /// Views that the query may read, in order.
     #[serde(default)]
-    pub views: Vec<View>,
+    pub views: Vec<StoredView>,
     /// Parameters that the query takes.
-    pub params: BTreeMap<String, Param>,
+    pub params: BTreeMap<String, JobParam>,
     /// The job's timestamp in nanoseconds since the Unix epoch, if the query depends on it.
     pub now_ns: Option<i64>,
     /// Prepared columns.
@@ -56,7 +56,7 @@ pub struct Dataset {
     /// Prepared columns that identify a row.
     pub key: Vec<String>,
     /// The query ID column for ranking. Rows with the same value stay in one shard. Once the dataset is materialized,
-    /// each load unit is one shard, with as many complete groups as fit in [`Dataset::shard_rows`].
+    /// each load unit is one shard, with as many complete groups as fit in [`Dataset::default_shard_rows`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query: Option<String>,
     /// Number of rows per shard.
@@ -64,18 +64,18 @@ pub struct Dataset {
     /// Whether [`LoadUnit::rows`] holds the row counts after filtering.
     pub counted: bool,
     /// Load units in global order.
-    pub units: Vec<Unit>,
+    pub units: Vec<LoadUnit>,
     /// Fingerprint of the dataset that this one was materialized from.
     pub origin: Option<String>,
 }
 
 /// The next step for a filtered dataset once its rows have been counted.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Counted {
+pub enum CountOutcome {
     /// Shards can be read directly from the source files.
     Ready(Dataset),
     /// The filter retains less than an eighth of the rows, so they are materialized first.
-    Materialise(Dataset),
+    Materialize(Dataset),
 }
 
 impl Dataset {
@@ -91,21 +91,21 @@ impl Dataset {
 
     /// Returns whether each load unit is one shard, in which case shard sizes vary.
     fn is_grouped(&self) -> bool {
-        self.query.is_some() && self.source == Source::Sink
+        self.query.is_some() && self.source == DatasetSource::Sink
     }
 
     /// Returns the global row range of `shards`, clamped to the end of the dataset.
-    pub(crate) fn rows_of(&self, shards: Range<u32>) -> Range<u64> {
+    pub(crate) fn shard_row_range(&self, shards: Range<u32>) -> Range<u64> {
         if !self.is_grouped() {
             let (size, rows) = (u64::from(self.shard_rows), self.rows());
             return (u64::from(shards.start) * size).min(rows)..(u64::from(shards.end) * size).min(rows);
         }
-        let before = |end: u32| self.units.iter().take(end as usize).map(|unit| unit.rows).sum();
-        before(shards.start)..before(shards.end)
+        let rows_before = |end: u32| self.units.iter().take(end as usize).map(|unit| unit.rows).sum();
+        rows_before(shards.start)..rows_before(shards.end)
     }
 
     /// Returns the number of rows in `shard`, whose first row has the global index `first`.
-    pub(crate) fn rows_at(&self, shard: u32, first: u64) -> u64 {
+    pub(crate) fn shard_row_count(&self, shard: u32, first: u64) -> u64 {
         match self.is_grouped() {
             true => self.units.get(shard as usize).map_or(0, |unit| unit.rows),
             false => self.rows().saturating_sub(first).min(u64::from(self.shard_rows)),
@@ -113,7 +113,7 @@ impl Dataset {
     }
 
     /// Returns an upper bound on the number of rows in a shard.
-    pub(crate) fn most_rows(&self) -> u64 {
+    pub(crate) fn max_shard_rows(&self) -> u64 {
         let longest = self.units.iter().filter(|_| self.is_grouped()).map(|unit| unit.rows).max();
         longest.unwrap_or(0).max(u64::from(self.shard_rows))
     }
@@ -141,41 +141,41 @@ impl Dataset {
         }
         let size = u64::from(self.shard_rows);
         let mut first_row = 0;
-        let mut found = Vec::new();
+        let mut boundaries = Vec::new();
         for unit in &self.units {
             let shard = u64::div_ceil(first_row, size);
             first_row += unit.rows;
             if shard * size < first_row {
-                found.push(shard as u32);
+                boundaries.push(shard as u32);
             }
         }
-        found
+        boundaries
     }
 
     /// Describes the source rows of a shard for messages, such as `rows 65536..131072 of FILE`. With a filter, only the
     /// enclosing row groups are known.
-    pub fn place(&self, shard: u32) -> String {
-        let Range { start, end } = self.rows_of(shard..shard.saturating_add(1));
+    pub fn describe_shard(&self, shard: u32) -> String {
+        let Range { start, end } = self.shard_row_range(shard..shard.saturating_add(1));
         let mut first = 0;
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         for unit in &self.units {
             let (from, to) = (start.max(first), end.min(first + unit.rows));
             if from < to {
-                places.push(self.unit_place(unit, from - first..to - first));
+                locations.push(self.describe_unit_rows(unit, from - first..to - first));
             }
             first += unit.rows;
         }
-        places.join(" and ")
+        locations.join(" and ")
     }
 
     /// Describes the source rows of a load unit for messages.
-    pub fn place_of_unit(&self, unit: u32) -> Option<String> {
+    pub fn describe_unit(&self, unit: u32) -> Option<String> {
         let unit = self.units.get(unit as usize)?;
-        Some(self.unit_place(unit, 0..unit.rows))
+        Some(self.describe_unit_rows(unit, 0..unit.rows))
     }
 
     /// Describes a range of a unit's rows. `rows` is relative to the unit, after filtering.
-    fn unit_place(&self, unit: &Unit, rows: Range<u64>) -> String {
+    fn describe_unit_rows(&self, unit: &LoadUnit, rows: Range<u64>) -> String {
         let file = self.files.get(unit.file as usize).map_or("an unknown file", |file| file.path.as_str());
         match unit.rows == unit.source_rows {
             true => format!("rows {}..{} of {file}", unit.first_row + rows.start, unit.first_row + rows.end),
@@ -200,9 +200,9 @@ impl Dataset {
         let query = (&self.sql, &self.views, &self.params, self.now_ns);
         let shape = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
         // Exclude the survey results, which are derived from the files.
-        let bare = |table: &QueryTable| QueryTable { surveyed: None, ..table.clone() };
+        let without_survey = |table: &QueryTable| QueryTable { surveyed: None, ..table.clone() };
         let source = match &self.source {
-            Source::Query(tables) => Source::Query(tables.iter().map(bare).collect()),
+            DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(without_survey).collect()),
             other => other.clone(),
         };
         let all = (self.format, &self.table, source, &self.files, unfiltered, query, shape);
@@ -218,29 +218,29 @@ impl Dataset {
     ///
     /// # Panics
     /// Panics if there is not exactly one count per unit.
-    pub fn with_counts(mut self, counts: Vec<u64>) -> Counted {
+    pub fn with_counts(mut self, counts: Vec<u64>) -> CountOutcome {
         assert_eq!(counts.len(), self.units.len(), "one count for each load unit");
-        let before = self.source_rows();
+        let unfiltered_rows = self.source_rows();
         for (unit, rows) in self.units.iter_mut().zip(counts) {
             unit.rows = rows;
         }
         self.counted = true;
-        match self.rows().saturating_mul(8) < before {
-            true => Counted::Materialise(self),
-            false => Counted::Ready(self),
+        match self.rows().saturating_mul(8) < unfiltered_rows {
+            true => CountOutcome::Materialize(self),
+            false => CountOutcome::Ready(self),
         }
     }
 
     /// Returns an error if the dataset is empty or has too many shards. A distributed query always passes, because its
     /// row count is unknown until it runs.
     pub fn check_rows(&self) -> Result<(), DataError> {
-        if matches!(self.source, Source::Query(_)) {
+        if matches!(self.source, DatasetSource::Query(_)) {
             return Ok(());
         }
         let path = if self.sql.is_some() { "prepare".to_owned() } else { format!("tables.{}", self.table) };
         if self.rows() == 0 {
-            let before = self.source_rows();
-            let hint = match before {
+            let unfiltered_rows = self.source_rows();
+            let hint = match unfiltered_rows {
                 0 if self.origin.is_some() => "check the filters and joins of the query".to_owned(),
                 0 => format!("table `{}` has no rows", self.table),
                 n => format!("the filter drops all {n} rows of table `{}`", self.table),
@@ -260,15 +260,15 @@ impl Dataset {
 
     /// Validates the format version, shard size and load units before the descriptor is used.
     pub(crate) fn validate(&self) -> Result<(), DataError> {
-        let broken = |message: &str| Err(DataError::internal("dataset document", message));
+        let invalid = |message: &str| Err(DataError::internal("dataset document", message));
         if self.format != FORMAT {
-            return broken("unknown format version");
+            return invalid("unknown format version");
         }
         if self.shard_rows == 0 {
-            return broken("the shard size is zero");
+            return invalid("the shard size is zero");
         }
         if self.units.iter().any(|u| u.file as usize >= self.files.len() || u.rows > u.source_rows) {
-            return broken("a load unit has an invalid file index or row count");
+            return invalid("a load unit has an invalid file index or row count");
         }
         Ok(())
     }
@@ -276,8 +276,8 @@ impl Dataset {
 
 /// Returns the default shard size for `schema`: 65,536 rows, halved until the numeric values fit in 64 MiB, but at
 /// least 1,024.
-pub fn shard_rows(schema: &SchemaRef) -> u32 {
-    let numeric = schema.fields().iter().map(|f| types::numbers(f.data_type())).sum::<u64>();
+pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
+    let numeric = schema.fields().iter().map(|f| types::numeric_values_per_row(f.data_type())).sum::<u64>();
     let mut rows = SHARD_ROWS;
     while rows > SHARD_ROWS_FLOOR && u64::from(rows) * numeric * 8 > SHARD_BYTES {
         rows /= 2;
@@ -292,11 +292,12 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
-        let unit = |(i, rows): (usize, &u64)| Unit { file: 0, group: i as u32, first_row: 0, source_rows: *rows, rows: *rows };
+        let unit =
+            |(i, rows): (usize, &u64)| LoadUnit { file: 0, group: i as u32, first_row: 0, source_rows: *rows, rows: *rows };
         Dataset {
             format: FORMAT,
             table: "t".into(),
-            source: Source::Parquet,
+            source: DatasetSource::Parquet,
             files: Vec::new(),
             table_columns: Vec::new(),
             sql: None,
@@ -324,7 +325,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_shard_says_where_its_rows_are() {
+    fn shard_description_names_source_rows() {
         let mut data = dataset(&[15, 0, 25], 10);
         let file = |path: &str| PinnedFile {
             path: path.into(),
@@ -336,38 +337,38 @@ pub(crate) mod tests {
         };
         data.files = vec![file("a.parquet"), file("b.parquet")];
         data.units[2].file = 1;
-        assert_eq!(data.place(0), "rows 0..10 of a.parquet");
-        assert_eq!(data.place(1), "rows 10..15 of a.parquet and rows 0..5 of b.parquet");
-        assert_eq!(data.place(3), "rows 15..25 of b.parquet");
-        assert_eq!(data.place(9), "");
+        assert_eq!(data.describe_shard(0), "rows 0..10 of a.parquet");
+        assert_eq!(data.describe_shard(1), "rows 10..15 of a.parquet and rows 0..5 of b.parquet");
+        assert_eq!(data.describe_shard(3), "rows 15..25 of b.parquet");
+        assert_eq!(data.describe_shard(9), "");
         data.units[2].source_rows = 50;
-        assert_eq!(data.place(2), "rows between 0 and 50 of b.parquet");
-        assert_eq!(data.place_of_unit(0).as_deref(), Some("rows 0..15 of a.parquet"));
+        assert_eq!(data.describe_shard(2), "rows between 0 and 50 of b.parquet");
+        assert_eq!(data.describe_unit(0).as_deref(), Some("rows 0..15 of a.parquet"));
     }
 
     #[test]
-    fn shards_of_queries_are_units() {
+    fn ranking_shards_are_load_units() {
         let mut data = dataset(&[15, 3, 9], 10);
-        (data.query, data.source) = (Some("q".into()), Source::Sink);
+        (data.query, data.source) = (Some("q".into()), DatasetSource::Sink);
         assert_eq!((data.shards(), data.boundaries()), (3, vec![0, 1, 2]));
-        assert_eq!((data.rows_of(1..3), data.rows_of(0..1), data.rows_of(2..9)), (15..27, 0..15, 18..27));
-        assert_eq!((data.rows_at(1, 15), data.most_rows()), (3, 15));
+        assert_eq!((data.shard_row_range(1..3), data.shard_row_range(0..1), data.shard_row_range(2..9)), (15..27, 0..15, 18..27));
+        assert_eq!((data.shard_row_count(1, 15), data.max_shard_rows()), (3, 15));
         let plain = dataset(&[15, 3, 9], 10);
-        assert_eq!((plain.rows_of(1..3), plain.rows_of(7..9), plain.rows_at(2, 20)), (10..27, 27..27, 7));
+        assert_eq!((plain.shard_row_range(1..3), plain.shard_row_range(7..9), plain.shard_row_count(2, 20)), (10..27, 27..27, 7));
         assert_ne!(Dataset { query: Some("q".into()), ..plain.clone() }.fingerprint(), plain.fingerprint());
     }
 
     #[test]
-    fn a_filter_that_keeps_less_than_an_eighth_materialises() {
-        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![20, 0]), Counted::Ready(_)));
-        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![19, 0]), Counted::Materialise(_)));
-        assert!(matches!(dataset(&[3], 10).with_counts(vec![0]), Counted::Materialise(_)));
+    fn filter_retaining_less_than_an_eighth_is_materialized() {
+        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![20, 0]), CountOutcome::Ready(_)));
+        assert!(matches!(dataset(&[80, 80], 10).with_counts(vec![19, 0]), CountOutcome::Materialize(_)));
+        assert!(matches!(dataset(&[3], 10).with_counts(vec![0]), CountOutcome::Materialize(_)));
     }
 
     #[test]
     fn counts_do_not_change_the_fingerprint_and_shard_size_does() {
         let plain = dataset(&[80, 80], 10);
-        let Counted::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else { panic!("kept enough") };
+        let CountOutcome::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else { panic!("kept enough") };
         assert_eq!(plain.fingerprint(), counted.fingerprint());
         assert_ne!(plain.fingerprint(), dataset(&[80, 80], 20).fingerprint());
     }
@@ -378,9 +379,9 @@ pub(crate) mod tests {
             let field = |i| Field::new(format!("c{i}"), DataType::Float64, true);
             Arc::new(Schema::new((0..n).map(field).collect::<Vec<_>>()))
         };
-        assert_eq!(shard_rows(&wide(30)), 65_536);
-        assert_eq!(shard_rows(&wide(128)), 65_536);
-        assert_eq!(shard_rows(&wide(129)), 32_768);
-        assert_eq!(shard_rows(&wide(100_000)), 1_024);
+        assert_eq!(default_shard_rows(&wide(30)), 65_536);
+        assert_eq!(default_shard_rows(&wide(128)), 65_536);
+        assert_eq!(default_shard_rows(&wide(129)), 32_768);
+        assert_eq!(default_shard_rows(&wide(100_000)), 1_024);
     }
 }

@@ -1,18 +1,18 @@
 //! The fitted feature pipeline that a model stores: its steps, its feature schema and its target.
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::shard::Schema;
+use sheaf_learn::shard::EncodedSchema;
 
-use crate::features::{FittedStep, Op, Type};
+use crate::features::{FeatureOp, FeatureType, FittedStep};
 use crate::target::TargetSpec;
 
 /// A fitted pipeline that transforms prepared rows into features.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Pipeline {
+pub struct FeaturePipeline {
     /// The fitted steps, pruned to the operations that some feature needs.
     pub steps: Vec<FittedStep>,
     /// The output features. Trailing affine steps are folded into their shift and scale.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
     /// The target, if there is one.
     pub target: Option<TargetSpec>,
     /// Prepared columns that the features need: name and type.
@@ -21,12 +21,12 @@ pub struct Pipeline {
     pub offset: Option<String>,
 }
 
-impl Pipeline {
+impl FeaturePipeline {
     /// Drops the cross-fitting tables, which only training rows need. This is the form stored in a model.
     #[must_use]
     pub fn for_scoring(mut self) -> Self {
         for op in self.steps.iter_mut().flat_map(|step| &mut step.ops) {
-            if let Op::Table(table) = op {
+            if let FeatureOp::Table(table) = op {
                 table.crossed = None;
             }
         }
@@ -35,7 +35,7 @@ impl Pipeline {
 
     /// Returns [`Self::inputs`] with parsed types. An input with an unknown type is omitted, which causes an error when
     /// the view is compiled.
-    pub(crate) fn typed_inputs(&self) -> Vec<(String, Type)> {
-        self.inputs.iter().filter_map(|(name, ty)| Some((name.clone(), Type::parse(ty)?))).collect()
+    pub(crate) fn typed_inputs(&self) -> Vec<(String, FeatureType)> {
+        self.inputs.iter().filter_map(|(name, ty)| Some((name.clone(), FeatureType::parse(ty)?))).collect()
     }
 }

@@ -7,24 +7,24 @@ use std::cmp::Reverse;
 
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
-use sheaf_job::features::facts;
+use sheaf_job::features::statistics;
 use sheaf_job::{GroupFolds, Job};
-use sheaf_learn::hash::{ValueHasher, salted};
+use sheaf_learn::hash::{ValueHasher, salted_bits};
 use sheaf_learn::program::ProgramSpec;
 
 use crate::features::FitError;
 use crate::pipeline::FitRequest;
 use crate::roles;
 use crate::split::SplitRule;
-use crate::view::{Output, Source, View};
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
 /// More groups than this are hashed to their folds.
 const MAX_ASSIGNED_GROUPS: u64 = 1_000;
 
 /// Returns the request that counts the training rows of each value of `column`.
 pub fn count_request(job: &Job, column: &str, prepared: &Schema) -> FitRequest {
-    let outputs = vec![Output { name: column.to_owned(), source: Source::Text(column.to_owned()) }];
-    let view = View { outputs, split: SplitRule::of(job), ..View::of(roles::columns(prepared).inputs()) };
+    let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Text(column.to_owned()) }];
+    let view = EncodingSpec { outputs, split: SplitRule::for_job(job), ..EncodingSpec::new(roles::columns(prepared).inputs()) };
     let params = json!({"limit": MAX_ASSIGNED_GROUPS, "segment": "train", "only_few": true});
     let program = ProgramSpec { name: "vocabulary".into(), params, schema: view.schema() };
     FitRequest { label: format!("count the groups of {column}"), view, program }
@@ -35,8 +35,8 @@ pub fn count_request(job: &Job, column: &str, prepared: &Schema) -> FitRequest {
 /// # Errors
 /// The training rows have fewer groups than there are folds.
 pub fn assign_groups(job: &Job, column: &str, counted: Value) -> Result<GroupFolds, FitError> {
-    let vocabularies = facts::vocabulary("split", counted)?;
-    let seen = facts::column("split", &vocabularies, column)?;
+    let vocabularies = statistics::vocabulary("split", counted)?;
+    let seen = statistics::find_column("split", &vocabularies, column)?;
     if seen.values.is_empty() && seen.rows > seen.nulls {
         return Ok(GroupFolds::new());
     }
@@ -50,7 +50,7 @@ pub fn assign_groups(job: &Job, column: &str, counted: Value) -> Result<GroupFol
             groups.len()
         )));
     }
-    let seed = match SplitRule::of(job) {
+    let seed = match SplitRule::for_job(job) {
         SplitRule::Random { seed, .. } => seed,
         _ => job.seed,
     };
@@ -62,7 +62,7 @@ fn balance(mut groups: Vec<(Option<String>, u64)>, folds: u32, seed: u64) -> Gro
     let mut hasher = ValueHasher::new();
     groups.sort_by_cached_key(|(value, rows)| {
         hasher.bytes(value.as_deref().unwrap_or_default().as_bytes());
-        (Reverse(*rows), salted(hasher.finish(), "fold", seed))
+        (Reverse(*rows), salted_bits(hasher.finish(), "fold", seed))
     });
     let (mut sizes, mut assigned) = (vec![0; folds as usize], GroupFolds::new());
     for (value, rows) in groups {

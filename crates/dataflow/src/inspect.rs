@@ -10,22 +10,23 @@ use datafusion::logical_expr::Expr;
 use datafusion::prelude::SessionContext;
 use futures::TryStreamExt;
 use serde::Serialize;
-use sheaf_job::{Format, Table};
+use sheaf_formats::source::DatasetSource;
+use sheaf_formats::table::OpenTable;
+use sheaf_formats::types;
+use sheaf_job::{TableFormat, TableSpec};
+use sheaf_sql::open_table;
+use sheaf_sql::scan;
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use crate::error::DataError;
-use crate::open_table;
-use crate::query::{QueryRows, Rows, failure};
-use crate::session::create_session;
-use crate::source::Source;
-use crate::stores::Stores;
-use crate::table::OpenTable;
-use crate::{scan, types};
+use crate::query::{QueryRows, RowStream, failure};
 
 /// The schema and size of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TableInfo {
     /// The file format.
-    pub format: Format,
+    pub format: TableFormat,
     /// Number of files.
     pub files: usize,
     /// The total number of rows.
@@ -57,7 +58,7 @@ pub struct ColumnInfo {
 
 /// The first rows of a table.
 #[derive(Debug)]
-pub struct Head {
+pub struct TablePreview {
     /// The rows, in file order. Columns of unsupported types are left out.
     pub rows: QueryRows,
     /// The columns that were left out.
@@ -65,51 +66,51 @@ pub struct Head {
 }
 
 /// Finds and opens the files of a table, and returns its schema and size.
-pub async fn inspect(stores: &Stores, table: &Table) -> Result<TableInfo, DataError> {
-    let open = open_table::open(stores, table).await?;
-    let row_groups = matches!(open.source, Source::Parquet).then_some(open.units.len());
+pub async fn inspect_table(stores: &StoreRegistry, table: &TableSpec) -> Result<TableInfo, DataError> {
+    let open = open_table::open_table(stores, table).await?;
+    let row_groups = matches!(open.source, DatasetSource::Parquet).then_some(open.units.len());
     Ok(TableInfo {
         format: open.format,
         files: open.files.len(),
         rows: open.rows(),
         bytes: open.files.iter().map(|file| file.size).sum(),
         row_groups,
-        columns: columns(&open),
+        columns: describe_columns(&open),
         warnings: open.warnings,
     })
 }
 
 /// Returns the first `rows` rows of a table.
-pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, DataError> {
-    let open = open_table::open(stores, table).await?;
-    let provider = scan::provider(stores, &table.name, &open)?;
-    let (readable, unreadable): (Vec<_>, Vec<_>) = columns(&open).into_iter().partition(|column| column.readable);
+pub async fn preview_table(stores: &StoreRegistry, table: &TableSpec, rows: usize) -> Result<TablePreview, DataError> {
+    let open = open_table::open_table(stores, table).await?;
+    let provider = scan::table_provider(stores, &table.name, &open)?;
+    let (readable, unreadable): (Vec<_>, Vec<_>) = describe_columns(&open).into_iter().partition(|column| column.readable);
     let names = readable.iter().map(|column| Expr::from(Column::from_name(&column.name)));
     // DataFusion plans a projection in time quadratic in its width, so one that would keep every column is left out.
-    let frame = session(stores)
+    let frame = preview_session(stores)
         .read_table(provider)
         .and_then(|frame| if unreadable.is_empty() { Ok(frame) } else { frame.select(names.collect::<Vec<_>>()) })
         .and_then(|f| f.limit(0, Some(rows)));
     let frame = frame.map_err(|e| failure(&e))?;
     let stream = frame.execute_stream().await.map_err(|e| failure(&e))?;
     let schema = stream.schema();
-    let rows: Rows = Box::pin(stream.map_err(|e| failure(&e)));
-    Ok(Head { rows: QueryRows { schema, rows, warnings: open.warnings }, unreadable })
+    let rows: RowStream = Box::pin(stream.map_err(|e| failure(&e)));
+    Ok(TablePreview { rows: QueryRows { schema, rows, warnings: open.warnings }, unreadable })
 }
 
 /// Returns a session with one partition, so that rows arrive in order, and with small batches.
-fn session(stores: &Stores) -> SessionContext {
+fn preview_session(stores: &StoreRegistry) -> SessionContext {
     let state = create_session(stores, 0).state();
     let config = state.config().clone().with_target_partitions(1).with_batch_size(1024);
     SessionContext::new_with_state(SessionStateBuilder::new_from_existing(state).with_config(config).build())
 }
 
-fn columns(open: &OpenTable) -> Vec<ColumnInfo> {
+fn describe_columns(open: &OpenTable) -> Vec<ColumnInfo> {
     let info = |(column, nulls): (&types::ColumnSpec, Option<u64>)| ColumnInfo {
         name: column.name.clone(),
         kind: column.kind.clone(),
         nulls,
         readable: types::parse(&column.kind).is_some_and(|kind| !kind.is_null()),
     };
-    open.columns.iter().zip(open.facts.nulls(open.columns.len())).map(info).collect()
+    open.columns.iter().zip(open.stats.null_counts(open.columns.len())).map(info).collect()
 }

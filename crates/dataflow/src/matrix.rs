@@ -12,40 +12,40 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_learn::entry::Entry;
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Segment};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedShard, FeatureKind};
+use sheaf_learn::sparse_entry::SparseEntry;
 
 use crate::features::FitError;
-use crate::features::kinds::cast_to;
-use crate::fitted_pipeline::Pipeline;
+use crate::features::column_types::cast_to;
+use crate::fitted_pipeline::FeaturePipeline;
 use crate::prepared::PreparedShard;
-use crate::score::{position, unambiguous};
+use crate::score::{check_unique_names, output_column_index};
 use crate::split::SplitRule;
-use crate::view::{CompiledView, View};
+use crate::view::{CompiledView, EncodingSpec};
 
 /// Name of the column that holds each row's data split.
-pub(crate) const SEGMENT: &str = "segment";
+pub(crate) const SPLIT_COLUMN: &str = "segment";
 /// Split name of the rows that fall in the gap between two splits.
 const GAP: &str = "gap";
 
 /// Specification of the feature matrix, which is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Matrix {
+pub struct FeatureMatrixSpec {
     /// The fitted feature pipeline.
-    pub pipeline: Pipeline,
+    pub pipeline: FeaturePipeline,
     /// Prepared columns that are copied unchanged before the features, such as the key, target and weight.
     pub carried: Vec<String>,
     /// The rule that assigns rows to splits. If `None`, no split column is written.
     pub split: Option<SplitRule>,
 }
 
-impl Matrix {
+impl FeatureMatrixSpec {
     /// Returns the prepared columns that are read, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut out = View::scoring(&self.pipeline).inputs();
+        let mut out = EncodingSpec::scoring(&self.pipeline).inputs();
         out.extend(self.carried.iter().cloned());
-        out.extend(self.split.as_ref().and_then(SplitRule::reads).map(str::to_owned));
-        out.extend(self.split.as_ref().and_then(SplitRule::folds_by).map(str::to_owned));
+        out.extend(self.split.as_ref().and_then(SplitRule::input_column).map(str::to_owned));
+        out.extend(self.split.as_ref().and_then(SplitRule::fold_column).map(str::to_owned));
         out.sort();
         out.dedup();
         out
@@ -55,20 +55,20 @@ impl Matrix {
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledMatrix, FitError> {
         // The split is needed because cross-fitted steps encode training rows differently.
         let split = self.split.clone().unwrap_or(SplitRule::None);
-        let view = View { split, ..View::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
+        let view = EncodingSpec { split, ..EncodingSpec::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
         let (mut fields, mut carried) = (Vec::new(), Vec::new());
         for name in &self.carried {
-            let at = position(&prepared, name)?;
+            let at = output_column_index(&prepared, name)?;
             if !carried.contains(&at) {
                 carried.push(at);
                 fields.push(prepared.field(at).clone());
             }
         }
-        fields.extend(view.schema().features.iter().map(field));
-        fields.extend(self.split.as_ref().map(|_| Field::new(SEGMENT, DataType::Utf8, false)));
-        unambiguous(&fields)?;
-        let split_column = match self.split.as_ref().and_then(SplitRule::reads) {
-            Some(name) => Some((position(&prepared, name)?, name.to_owned())),
+        fields.extend(view.schema().features.iter().map(feature_field));
+        fields.extend(self.split.as_ref().map(|_| Field::new(SPLIT_COLUMN, DataType::Utf8, false)));
+        check_unique_names(&fields)?;
+        let split_column = match self.split.as_ref().and_then(SplitRule::input_column) {
+            Some(name) => Some((output_column_index(&prepared, name)?, name.to_owned())),
             None => None,
         };
         Ok(CompiledMatrix { view, carried, split: self.split.clone(), split_column, schema: Arc::new(Schema::new(fields)) })
@@ -91,113 +91,117 @@ impl CompiledMatrix {
     }
 
     /// Computes the feature matrix of a shard, preserving its row order.
-    pub fn make(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
+    pub fn transform(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
         let encoded = self.view.encode_in_order(shard)?;
         let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(shard.batch.column(*at))).collect();
         let features = &self.view.schema().features;
         for (feature, column) in features.iter().zip(&encoded.columns) {
-            columns.push(array(feature, column, &encoded)?);
+            columns.push(feature_array(feature, column, &encoded)?);
         }
         if let Some(split) = &self.split {
-            columns.push(self.segments(split, shard)?);
+            columns.push(self.split_names(split, shard)?);
         }
-        let made = |source| FitError::Arrow { what: format!("write features of shard {}", shard.index), source };
-        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(made)
+        let arrow_error = |source| FitError::Arrow { what: format!("write features of shard {}", shard.index), source };
+        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow_error)
     }
 
-    fn segments(&self, split: &SplitRule, shard: &PreparedShard) -> Result<ArrayRef, FitError> {
-        let text = match &self.split_column {
+    fn split_names(&self, split: &SplitRule, shard: &PreparedShard) -> Result<ArrayRef, FitError> {
+        let split_values = match &self.split_column {
             Some((at, name)) => {
                 let column = shard.batch.column(*at);
-                Some(split.reads_as().map_or_else(|| Ok(Arc::clone(column)), |ty| cast_to(name, column, ty))?)
+                Some(split.input_type().map_or_else(|| Ok(Arc::clone(column)), |ty| cast_to(name, column, ty))?)
             }
             None => None,
         };
-        let places = split.places(shard.batch.num_rows(), &shard.row_ids, text.as_ref())?;
-        let left_out = |row: usize| places.left_out.get(row).copied().unwrap_or(false);
-        let name = |(row, segment): (usize, &Segment)| Some(if left_out(row) { GAP } else { segment.name() });
-        Ok(Arc::new(places.segments.iter().enumerate().map(name).collect::<StringArray>()))
+        let assignment = split.assign(shard.batch.num_rows(), &shard.row_ids, split_values.as_ref())?;
+        let left_out = |row: usize| assignment.excluded.get(row).copied().unwrap_or(false);
+        let name = |(row, segment): (usize, &DataSplit)| Some(if left_out(row) { GAP } else { segment.name() });
+        Ok(Arc::new(assignment.segments.iter().enumerate().map(name).collect::<StringArray>()))
     }
 }
 
-fn field(feature: &Feature) -> Field {
+fn feature_field(feature: &EncodedFeature) -> Field {
     let data_type = match &feature.kind {
         FeatureKind::Numeric { .. } => DataType::Float64,
         FeatureKind::Slots { .. } => DataType::Utf8,
-        FeatureKind::Sparse { .. } => DataType::List(Arc::new(Field::new("item", DataType::Struct(entry()), false))),
-        FeatureKind::Words { .. } => DataType::List(Arc::new(Field::new("item", DataType::Struct(counted()), false))),
+        FeatureKind::Sparse { .. } => {
+            DataType::List(Arc::new(Field::new("item", DataType::Struct(hashed_entry_fields()), false)))
+        }
+        FeatureKind::Words { .. } => DataType::List(Arc::new(Field::new("item", DataType::Struct(word_entry_fields()), false))),
     };
     Field::new(&feature.name, data_type, !feature.kind.is_sparse())
 }
 
 /// Returns the fields of one entry of a hashed feature.
-fn entry() -> Fields {
+fn hashed_entry_fields() -> Fields {
     Fields::from(vec![Field::new("slot", DataType::UInt32, false), Field::new("value", DataType::Float32, false)])
 }
 
 /// Returns the fields of one entry of a bag-of-words feature.
-fn counted() -> Fields {
+fn word_entry_fields() -> Fields {
     Fields::from(vec![Field::new("word", DataType::Utf8, false), Field::new("value", DataType::Float32, false)])
 }
 
-fn array(feature: &Feature, column: &Column, shard: &EncodedShard) -> Result<ArrayRef, FitError> {
+fn feature_array(feature: &EncodedFeature, column: &EncodedColumn, shard: &EncodedShard) -> Result<ArrayRef, FitError> {
     match (&feature.kind, column) {
-        (FeatureKind::Numeric { shift, scale }, Column::F32(_) | Column::F64(_)) => {
+        (FeatureKind::Numeric { shift, scale }, EncodedColumn::F32(_) | EncodedColumn::F64(_)) => {
             let number = |row| column.number(row).filter(|x| !x.is_nan()).map(|x| (x - shift) * scale);
             Ok(Arc::new((0..shard.rows).map(number).collect::<Float64Array>()))
         }
-        (FeatureKind::Slots { names }, Column::Code(codes)) => {
+        (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) => {
             let mut out = StringBuilder::new();
             codes.iter().for_each(|code| out.append_option(names.get(*code as usize)));
             Ok(Arc::new(out.finish()))
         }
-        (kind, Column::Sparse { offsets, entries }) if kind.is_sparse() => sparse(kind, offsets, entries),
-        (kind, Column::Packed { offsets, entries }) if kind.is_sparse() => sparse(kind, offsets, entries),
+        (kind, EncodedColumn::Sparse { offsets, entries }) if kind.is_sparse() => sparse_array(kind, offsets, entries),
+        (kind, EncodedColumn::Packed { offsets, entries }) if kind.is_sparse() => sparse_array(kind, offsets, entries),
         _ => Err(FitError::Data(format!("the encoding of feature `{}` does not match its schema", feature.name))),
     }
 }
 
-fn sparse(kind: &FeatureKind, offsets: &[u32], entries: &[impl Entry]) -> Result<ArrayRef, FitError> {
-    let made = |source| FitError::Arrow { what: "write sparse features".into(), source };
+fn sparse_array(kind: &FeatureKind, offsets: &[u32], entries: &[impl SparseEntry]) -> Result<ArrayRef, FitError> {
+    let arrow_error = |source| FitError::Arrow { what: "write sparse features".into(), source };
     // The rows may be a slice of a larger shared buffer.
-    let own = &entries[offsets.first().map_or(0, |start| *start as usize)..offsets.last().map_or(0, |end| *end as usize)];
+    let row_entries = &entries[offsets.first().map_or(0, |start| *start as usize)..offsets.last().map_or(0, |end| *end as usize)];
     let (slots, fields): (ArrayRef, Fields) = match kind {
         FeatureKind::Words { names } => {
-            let words = own.iter().map(|entry| names.get(entry.slot()).map_or("", String::as_str));
-            (Arc::new(StringArray::from_iter_values(words)), counted())
+            let words = row_entries.iter().map(|entry| names.get(entry.slot()).map_or("", String::as_str));
+            (Arc::new(StringArray::from_iter_values(words)), word_entry_fields())
         }
-        _ => (Arc::new(UInt32Array::from_iter_values(own.iter().map(|entry| entry.slot() as u32))), entry()),
+        _ => {
+            (Arc::new(UInt32Array::from_iter_values(row_entries.iter().map(|entry| entry.slot() as u32))), hashed_entry_fields())
+        }
     };
-    let values: ArrayRef = Arc::new(Float32Array::from_iter_values(own.iter().map(|entry| entry.value() as f32)));
-    let items = StructArray::try_new(fields.clone(), vec![slots, values], None).map_err(made)?;
+    let values: ArrayRef = Arc::new(Float32Array::from_iter_values(row_entries.iter().map(|entry| entry.value() as f32)));
+    let items = StructArray::try_new(fields.clone(), vec![slots, values], None).map_err(arrow_error)?;
     let lengths = offsets.windows(2).map(|pair| (pair[1] - pair[0]) as usize);
     let item = Arc::new(Field::new("item", DataType::Struct(fields), false));
-    let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), Arc::new(items), None).map_err(made)?;
+    let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), Arc::new(items), None).map_err(arrow_error)?;
     Ok(Arc::new(list))
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
-    use crate::session::create_session;
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::{Float64Type, Int64Type};
-    use sheaf_learn::shard::Schema as Encoded;
+    use sheaf_learn::shard::EncodedSchema;
+    use sheaf_sql::session::create_session;
 
     use super::*;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     /// Returns a matrix with one numeric feature, an ID column and a random split.
-    fn matrix() -> Matrix {
+    fn matrix() -> FeatureMatrixSpec {
         let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-        let pipeline = Pipeline {
+        let pipeline = FeaturePipeline {
             steps: Vec::new(),
-            schema: Encoded { features: vec![Feature { name: "x".into(), kind }], classes: Vec::new() },
+            schema: EncodedSchema { features: vec![EncodedFeature { name: "x".into(), kind }], classes: Vec::new() },
             target: None,
             inputs: vec![("x".into(), "float64".into())],
             offset: None,
         };
-        Matrix {
+        FeatureMatrixSpec {
             pipeline,
             carried: vec!["id".into()],
             split: Some(SplitRule::Random { seed: 1, test: 0.5, validation: 0.0, query: None, folds: 0, groups: Vec::new() }),
@@ -205,16 +209,16 @@ mod tests {
     }
 
     #[test]
-    fn numbers_keys_and_segments_stand_in_the_order_of_the_rows() {
+    fn matrix_preserves_row_order() {
         let schema =
             Arc::new(Schema::new(vec![Field::new("id", DataType::Int64, true), Field::new("x", DataType::Float64, true)]));
         let ids: ArrayRef = Arc::new((0..100).map(Some).collect::<arrow::array::Int64Array>());
         let numbers: ArrayRef = Arc::new((0..100).map(|i| (i % 10 != 0).then_some(f64::from(i))).collect::<Float64Array>());
         let batch = RecordBatch::try_new(Arc::clone(&schema), vec![ids, numbers]).unwrap();
         let row_ids = (0..100u128).map(|i| i << 120 | i << 60).collect();
-        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+        let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         let compiled = matrix().compile(schema, &session).unwrap();
-        let made = compiled.make(&PreparedShard { index: 0, batch, row_ids }).unwrap();
+        let made = compiled.transform(&PreparedShard { index: 0, batch, row_ids }).unwrap();
         let names: Vec<_> = made.schema().fields().iter().map(|f| f.name().clone()).collect();
         assert_eq!(names, ["id", "x", "segment"]);
         assert!(made.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..100));
@@ -226,11 +230,11 @@ mod tests {
     }
 
     #[test]
-    fn hashed_features_are_the_entries_of_their_rows() {
-        let feature = Feature { name: "h".into(), kind: FeatureKind::Sparse { width: 8 } };
-        let made = sparse(&feature.kind, &[0, 2, 2, 3], &[(1, 1.0), (7, -1.0), (3, 2.0)]).unwrap();
+    fn hashed_features_are_exported_as_entry_lists() {
+        let feature = EncodedFeature { name: "h".into(), kind: FeatureKind::Sparse { width: 8 } };
+        let made = sparse_array(&feature.kind, &[0, 2, 2, 3], &[(1, 1.0), (7, -1.0), (3, 2.0)]).unwrap();
         let lists = made.as_list::<i32>();
         assert_eq!((lists.value_length(0), lists.value_length(1), lists.value_length(2)), (2, 0, 1));
-        assert_eq!(made.data_type(), field(&feature).data_type());
+        assert_eq!(made.data_type(), feature_field(&feature).data_type());
     }
 }

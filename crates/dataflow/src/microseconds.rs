@@ -11,27 +11,28 @@ use arrow::datatypes::{
     DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType,
 };
 use futures::TryStreamExt as _;
+use sheaf_storage::error::DataError;
 
-use crate::error::DataError;
-use crate::reader::Reader;
+use crate::reader::ShardReader;
 
-const NANOSECONDS: i64 = 1_000;
+const NANOS_PER_MICRO: i64 = 1_000;
 
 /// Returns the input columns to scan to decide whether microseconds are lossless. The list is empty if the output has
 /// no nanosecond columns, or if one of them is not a copy of an input column.
-pub fn deciding(read: &Schema, written: &Schema) -> Vec<String> {
-    let is_fine = |field: &&FieldRef| matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
-    let fine = || written.fields().iter().filter(is_fine);
-    let are_copies = fine().all(|field| read.field_with_name(field.name()).is_ok_and(|own| own.data_type() == field.data_type()));
-    fine().filter(|_| are_copies).map(|field| field.name().clone()).collect()
+pub fn columns_to_check(read: &Schema, written: &Schema) -> Vec<String> {
+    let is_nanosecond = |field: &&FieldRef| matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let nanosecond_fields = || written.fields().iter().filter(is_nanosecond);
+    let are_copies =
+        nanosecond_fields().all(|field| read.field_with_name(field.name()).is_ok_and(|own| own.data_type() == field.data_type()));
+    nanosecond_fields().filter(|_| are_copies).map(|field| field.name().clone()).collect()
 }
 
 /// Returns whether all timestamps in `shards` are whole microseconds.
-pub async fn suffice(reader: &Reader, shards: Range<u32>) -> Result<bool, DataError> {
+pub async fn is_lossless(reader: &ShardReader, shards: Range<u32>) -> Result<bool, DataError> {
     let mut shards = reader.shards(shards);
     while let Some(shard) = shards.try_next().await? {
         let times = shard.batch.columns().iter().filter_map(|column| column.as_primitive_opt::<TimestampNanosecondType>());
-        if times.flatten().flatten().any(|time| time % NANOSECONDS != 0) {
+        if times.flatten().flatten().any(|time| time % NANOS_PER_MICRO != 0) {
             return Ok(false);
         }
     }
@@ -39,7 +40,7 @@ pub async fn suffice(reader: &Reader, shards: Range<u32>) -> Result<bool, DataEr
 }
 
 /// Returns `schema` with nanosecond timestamps replaced by microsecond timestamps.
-pub fn schema(schema: &Schema) -> SchemaRef {
+pub fn convert_schema(schema: &Schema) -> SchemaRef {
     let coarse = |field: &FieldRef| match field.data_type() {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => {
             Arc::new(Field::clone(field).with_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone())))
@@ -50,13 +51,14 @@ pub fn schema(schema: &Schema) -> SchemaRef {
 }
 
 /// Converts the nanosecond timestamps of a batch to microseconds.
-pub(crate) fn rows(rows: &RecordBatch) -> RecordBatch {
+pub(crate) fn convert_batch(rows: &RecordBatch) -> RecordBatch {
     let coarse = |column: &ArrayRef| match column.as_primitive_opt::<TimestampNanosecondType>() {
         Some(times) => {
-            let coarse = times.unary::<_, TimestampMicrosecondType>(|time| time / NANOSECONDS);
+            let coarse = times.unary::<_, TimestampMicrosecondType>(|time| time / NANOS_PER_MICRO);
             Arc::new(coarse.with_timezone_opt(times.timezone())) as ArrayRef
         }
         None => Arc::clone(column),
     };
-    RecordBatch::try_new(schema(rows.schema_ref()), rows.columns().iter().map(coarse).collect()).expect("the schema and the columns are converted consistently")
+    RecordBatch::try_new(convert_schema(rows.schema_ref()), rows.columns().iter().map(coarse).collect())
+        .expect("the schema and the columns are converted consistently")
 }

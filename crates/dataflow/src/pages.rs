@@ -12,12 +12,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
+use sheaf_formats::source::LoadUnit;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use tokio::sync::OnceCell;
 
 use crate::dataset::Dataset;
-use crate::error::DataError;
-use crate::pin::{PARALLEL, PinnedFile};
-use crate::source::Unit;
 
 /// A dataset with at most this many files and row groups together stays inline in its stage specification.
 const MAX_INLINE_ENTRIES: usize = 512;
@@ -60,13 +60,13 @@ impl PageIndex {
         (index.expand_units() == dataset.units).then_some(index)
     }
 
-    fn expand_units(&self) -> Vec<Unit> {
+    fn expand_units(&self) -> Vec<LoadUnit> {
         let mut units = Vec::new();
         for (file, groups) in (0..).zip(&self.source_rows) {
             let mut first_row = 0;
             for (group, &source_rows) in (0..).zip(groups) {
                 let rows = self.kept_rows.as_ref().and_then(|kept| kept.get(units.len()).copied()).unwrap_or(source_rows);
-                units.push(Unit { file, group, first_row, source_rows, rows });
+                units.push(LoadUnit { file, group, first_row, source_rows, rows });
                 first_row += source_rows;
             }
         }
@@ -90,8 +90,9 @@ struct PagedFiles {
 
 impl PagedFiles {
     async fn load_page(&self, page: usize) -> Result<&[PinnedFile], DataError> {
-        let (hash, files) = self.pages.get(page).ok_or_else(|| damaged(format!("it has no page {page}")))?;
-        let load = || async { serde_json::from_slice::<Vec<PinnedFile>>(&self.source.fetch(hash).await?).map_err(damaged) };
+        let (hash, files) = self.pages.get(page).ok_or_else(|| invalid_file_list(format!("it has no page {page}")))?;
+        let load =
+            || async { serde_json::from_slice::<Vec<PinnedFile>>(&self.source.fetch(hash).await?).map_err(invalid_file_list) };
         files.get_or_try_init(load).await.map(Vec::as_slice)
     }
 }
@@ -115,7 +116,7 @@ impl StageDataset {
         dataset.validate()?;
         dataset.units = index.expand_units();
         if index.page_files == 0 || dataset.units.iter().any(|unit| unit.rows > unit.source_rows) {
-            return Err(damaged("its index is inconsistent"));
+            return Err(invalid_file_list("its index is inconsistent"));
         }
         let pages = index.pages.into_iter().map(|hash| (hash, OnceCell::new())).collect();
         let paged = PagedFiles { source, page_files: index.page_files, pages };
@@ -123,16 +124,16 @@ impl StageDataset {
     }
 
     /// Returns the dataset. Its `files` are empty if they are in pages.
-    pub fn outline(&self) -> &Arc<Dataset> {
+    pub fn without_paged_files(&self) -> &Arc<Dataset> {
         &self.dataset
     }
 
     /// Returns the dataset with all of its files.
-    pub async fn load_whole(&self) -> Result<Dataset, DataError> {
+    pub async fn load_with_all_files(&self) -> Result<Dataset, DataError> {
         let mut dataset = Dataset::clone(&self.dataset);
         if let Some(paged) = &self.paged {
             let loads: Vec<_> = (0..paged.pages.len()).map(|page| paged.load_page(page)).collect();
-            let mut pages = futures::stream::iter(loads).buffered(PARALLEL).boxed();
+            let mut pages = futures::stream::iter(loads).buffered(MAX_CONCURRENT_OPENS).boxed();
             while let Some(page) = pages.try_next().await? {
                 dataset.files.extend_from_slice(page);
             }
@@ -150,7 +151,7 @@ impl StageDataset {
         if let Some(paged) = &self.paged {
             paged.load_page(index as usize / paged.page_files).await?;
         }
-        self.find_loaded_file(index).ok_or_else(|| damaged(format!("it has no file {index}")))
+        self.find_loaded_file(index).ok_or_else(|| invalid_file_list(format!("it has no file {index}")))
     }
 
     /// Returns a file, unless its page has not been fetched.
@@ -162,6 +163,6 @@ impl StageDataset {
     }
 }
 
-fn damaged(message: impl ToString) -> DataError {
+fn invalid_file_list(message: impl ToString) -> DataError {
     DataError::internal("file list", message)
 }

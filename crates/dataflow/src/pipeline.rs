@@ -3,29 +3,29 @@
 //! [`PipelineFitter`] is a state machine: it issues requests for statistics, and the driver supplies the results. The
 //! fitted [`FeaturePipeline`] is plain data and is stored in the model.
 
-pub(crate) mod measure;
-mod uses;
+mod column_usage;
+pub(crate) mod fit_statistics;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_job::features::frame::{Col, Frame, Kind};
-use sheaf_job::features::{Planned, PlannedStep, TargetType};
-use sheaf_job::{Job, JobError, Roles};
+use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use sheaf_job::features::{PlannedStep, StepAction, TargetType};
+use sheaf_job::{ColumnRoles, Job, JobError};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::{Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 
-use self::measure::Wave;
-use crate::features::{FitError, Type, run};
-pub use crate::fitted_pipeline::Pipeline;
+use self::fit_statistics::FitWave;
+use crate::features::{FeatureType, FitError, run};
+pub use crate::fitted_pipeline::FeaturePipeline;
 use crate::split::SplitRule;
 use crate::target::{self, TargetKind, TargetSpec};
-use crate::view::{Output, Source, View};
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
-pub use crate::pipeline::uses::ColumnUse;
+pub use crate::pipeline::column_usage::ColumnUse;
 
 /// A request to compute statistics over the prepared rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,14 +33,14 @@ pub struct FitRequest {
     /// The label shown in progress output, such as `fit impute (median) amount`.
     pub label: String,
     /// The encoding of the rows.
-    pub view: View,
+    pub view: EncodingSpec,
     /// The algorithm to run over the encoded rows.
     pub program: ProgramSpec,
 }
 
 /// A property of the data that is verified before any step is fitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fact {
+pub(crate) enum FitPrecondition {
     /// The key has no nulls, because rows are assigned to splits by its hash.
     Key,
     /// The values of the split column.
@@ -53,50 +53,50 @@ pub(crate) enum Fact {
 
 /// The state of a pipeline that is being fitted.
 #[derive(Debug, Clone)]
-pub struct Fitting {
-    pub(crate) inputs: Vec<(String, Type)>,
+pub struct PipelineFitter {
+    pub(crate) inputs: Vec<(String, FeatureType)>,
     pub(crate) split: SplitRule,
     /// The cross-validation fold that is excluded from fitting.
     pub(crate) held_out: Option<u32>,
-    pub(crate) roles: Roles,
+    pub(crate) roles: ColumnRoles,
     /// Whether the target holds class labels; `None` if neither a learner nor a feature step reads it.
     pub(crate) classifier: Option<bool>,
     /// Whether the target is multiclass.
     pub(crate) multiclass: bool,
     /// Whether the job has a learner, as opposed to feature steps only.
     pub(crate) trains: bool,
-    pub(crate) facts: VecDeque<Fact>,
+    pub(crate) preconditions: VecDeque<FitPrecondition>,
     steps: Vec<PlannedStep>,
     pub(crate) target: Option<TargetSpec>,
-    frame: Frame,
+    frame: FeatureSchema,
     warnings: Vec<String>,
     uses: Vec<ColumnUse>,
 }
 
-impl Fitting {
+impl PipelineFitter {
     /// Validates the roles and feature steps against the prepared columns. Returns all errors, each with its path in
     /// the job file.
-    pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<Fitting, Vec<JobError>> {
+    pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<PipelineFitter, Vec<JobError>> {
         let plan = crate::roles::plan(job, prepared)?;
-        let uses = uses::uses(job, prepared, &plan);
-        let classifier = target::kind_of(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
-        let mut out = Fitting {
+        let uses = column_usage::column_uses(job, prepared, &plan);
+        let classifier = target::has_class_labels(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
+        let mut out = PipelineFitter {
             inputs: plan.inputs,
-            split: SplitRule::of(job),
+            split: SplitRule::for_job(job),
             held_out: None,
             roles: job.columns.clone(),
             classifier,
             multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
                 || plan.transform_target == Some(TargetType::Multiclass),
             trains: job.train.is_some(),
-            facts: VecDeque::new(),
+            preconditions: VecDeque::new(),
             steps: plan.steps,
             target: None,
             frame: plan.frame,
             warnings: plan.warnings,
             uses,
         };
-        out.facts = out.needed_facts();
+        out.preconditions = out.required_preconditions();
         if out.classifier == Some(false) {
             out.target = out.target_spec(TargetKind::Number);
         }
@@ -106,55 +106,55 @@ impl Fitting {
     /// Holds out `fold` for cross-validation. Preconditions are skipped, and `target` is the one determined from all
     /// rows.
     #[must_use]
-    pub fn without_fold(mut self, fold: Option<u32>, target: Option<TargetSpec>) -> Self {
-        self.facts.clear();
+    pub fn holding_out_fold(mut self, fold: Option<u32>, target: Option<TargetSpec>) -> Self {
+        self.preconditions.clear();
         (self.held_out, self.target) = (fold, target);
         self
     }
 
     /// Treats the target as numeric, and verifies it accordingly.
     #[must_use]
-    pub(crate) fn of_numbers(mut self) -> Self {
+    pub(crate) fn with_numeric_target(mut self) -> Self {
         self.classifier = Some(false);
-        self.facts = self.needed_facts();
+        self.preconditions = self.required_preconditions();
         self
     }
 
     /// Skips the preconditions, which need not hold for the sample in a preview. The target is dropped too, unless a
     /// step is fitted on it.
     #[must_use]
-    pub(crate) fn without_facts(mut self) -> Self {
-        let reads_target = |step: &PlannedStep| matches!(&step.what, Planned::Learn(learn) if learn.statistic.reads_target());
+    pub(crate) fn without_preconditions(mut self) -> Self {
+        let reads_target = |step: &PlannedStep| matches!(&step.action, StepAction::Fit(learn) if learn.statistic.reads_target());
         if self.steps.iter().any(reads_target) {
-            self.facts.retain(|fact| *fact == Fact::Classes);
+            self.preconditions.retain(|fact| *fact == FitPrecondition::Classes);
             return self;
         }
-        self.facts.clear();
+        self.preconditions.clear();
         self.target = None;
         self
     }
 
     /// Returns the next request, or `None` once every step is fitted.
     pub fn request(&self) -> Result<Option<FitRequest>, FitError> {
-        if let Some(fact) = self.facts.front() {
-            return Ok(Some(measure::fact_request(self, *fact)));
+        if let Some(fact) = self.preconditions.front() {
+            return Ok(Some(fit_statistics::precondition_request(self, *fact)));
         }
-        Ok(Wave::next(&self.steps).map(|wave| wave.request(self)))
+        Ok(FitWave::next(&self.steps).map(|wave| wave.request(self)))
     }
 
     /// Consumes the result of the last request, and verifies the precondition or fits the steps that it was for.
     pub fn supply(&mut self, result: Value) -> Result<(), FitError> {
-        if let Some(fact) = self.facts.front().copied() {
-            if let Some(kind) = measure::judge(self, fact, result)? {
+        if let Some(fact) = self.preconditions.front().copied() {
+            if let Some(kind) = fit_statistics::verify_precondition(self, fact, result)? {
                 self.target = self.target_spec(kind);
             }
-            self.facts.pop_front();
-        } else if let Some(wave) = Wave::next(&self.steps) {
-            for (at, learnt) in wave.fit(&self.steps, result)? {
-                self.steps[at].what = Planned::Ready(learnt.ops);
-                self.warnings.extend(learnt.warnings);
-                learnt.made.into_iter().for_each(|column| self.frame.put(column));
-                for name in learnt.left_out {
+            self.preconditions.pop_front();
+        } else if let Some(wave) = FitWave::next(&self.steps) {
+            for (index, fitted) in wave.fit(&self.steps, result)? {
+                self.steps[index].action = StepAction::Ready(fitted.ops);
+                self.warnings.extend(fitted.warnings);
+                fitted.added.into_iter().for_each(|column| self.frame.put(column));
+                for name in fitted.excluded {
                     if let Some(column) = self.frame.get_mut(&name) {
                         column.feature = false;
                     }
@@ -168,14 +168,14 @@ impl Fitting {
 
     /// Returns the fitted pipeline. Call this only after [`Self::request`] returns `None`; otherwise the pipeline is
     /// incomplete.
-    pub fn pipeline(self) -> Pipeline {
-        let names: Vec<String> = self.frame.features().filter(|c| encodes(&c.kind)).map(|c| c.name.clone()).collect();
-        let steps = run::needed(&measure::fitted(&self.steps), &self.inputs, names.iter().cloned());
-        let outputs = names.into_iter().map(|name| Output { name, source: Source::Feature }).collect();
-        let view = View { steps, outputs, target: self.target, ..View::of(self.inputs) };
-        let needed = view.lowered().1;
+    pub fn pipeline(self) -> FeaturePipeline {
+        let names: Vec<String> = self.frame.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
+        let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, names.iter().cloned());
+        let outputs = names.into_iter().map(|name| EncodedOutput { name, source: OutputSource::Feature }).collect();
+        let view = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
+        let needed = view.required_ops().1;
         let inputs = view.columns.iter().filter(|(name, _)| needed.contains(name));
-        Pipeline {
+        FeaturePipeline {
             schema: view.schema(),
             inputs: inputs.map(|(name, ty)| (name.clone(), ty.name())).collect(),
             offset: self.roles.offset,
@@ -186,33 +186,33 @@ impl Fitting {
 
     /// Returns the non-numeric feature columns that no step encodes, which are left out of the feature matrix. A job
     /// with a learner has none, because learners reject them.
-    pub fn unencoded(&self) -> Vec<String> {
-        self.frame.features().filter(|c| !encodes(&c.kind)).map(|c| c.name.clone()).collect()
+    pub fn unencoded_columns(&self) -> Vec<String> {
+        self.frame.features().filter(|c| !is_encodable(&c.kind)).map(|c| c.name.clone()).collect()
     }
 
     /// Returns the names and kinds of the output features, as far as they are known before fitting. Categories and
     /// scales are blank.
-    pub fn outline(&self) -> Schema {
-        let kind = |kind: &Kind| match kind {
-            Kind::Slots => FeatureKind::Slots { names: Vec::new() },
-            Kind::Sparse(width) => FeatureKind::Sparse { width: *width },
-            Kind::Words => FeatureKind::Words { names: Vec::new() },
-            Kind::Plain(_) | Kind::Other(_) => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
+    pub fn unfitted_schema(&self) -> EncodedSchema {
+        let kind = |kind: &FeatureColumnKind| match kind {
+            FeatureColumnKind::Slots => FeatureKind::Slots { names: Vec::new() },
+            FeatureColumnKind::Sparse(width) => FeatureKind::Sparse { width: *width },
+            FeatureColumnKind::Words => FeatureKind::Words { names: Vec::new() },
+            FeatureColumnKind::Plain(_) | FeatureColumnKind::Other(_) => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
         };
-        let feature = |c: &Col| Feature { name: c.name.clone(), kind: kind(&c.kind) };
-        let features = self.frame.features().filter(|c| encodes(&c.kind)).map(feature).collect();
-        Schema { features, classes: Vec::new() }
+        let feature = |c: &FeatureColumn| EncodedFeature { name: c.name.clone(), kind: kind(&c.kind) };
+        let features = self.frame.features().filter(|c| is_encodable(&c.kind)).map(feature).collect();
+        EncodedSchema { features, classes: Vec::new() }
     }
 
     /// Returns an error if the learner rejects these features, because a parameter names an unknown column or a feature
     /// kind is unsupported. Errors in the parameters alone are detected earlier.
-    pub fn refused_by_learner(&self, job: &Job) -> Option<JobError> {
+    pub fn learner_error(&self, job: &Job) -> Option<JobError> {
         let train = job.train.as_ref()?;
         // A warm-start model is validated separately, against the features that it was fitted on.
         let own = train.params.iter().filter(|(name, _)| *name != warm_start::NAME);
         let params = Value::Object(own.map(|(name, value)| (name.clone(), value.clone())).collect());
-        let spec = ProgramSpec { name: train.algorithm.clone(), params, schema: self.outline() };
-        spec.build().err().map(JobError::of_learner)
+        let spec = ProgramSpec { name: train.algorithm.clone(), params, schema: self.unfitted_schema() };
+        spec.build().err().map(JobError::from_learn_error)
     }
 
     /// Returns the warnings collected so far.
@@ -229,17 +229,17 @@ impl Fitting {
         self.warnings.push(warning);
     }
 
-    fn needed_facts(&self) -> VecDeque<Fact> {
+    fn required_preconditions(&self) -> VecDeque<FitPrecondition> {
         let numeric_target = self.classifier == Some(false);
         let mut out = VecDeque::new();
         // Rows with a null key would all get the same ID and land in the same split. This does not matter with a split
         // column.
-        let drawn = self.split.reads_row_ids();
-        out.extend((drawn && !self.roles.key.is_empty()).then_some(Fact::Key));
-        out.extend(self.split.column().map(|_| Fact::Split));
-        out.extend((self.classifier == Some(true)).then_some(Fact::Classes));
+        let splits_by_row_id = self.split.reads_row_ids();
+        out.extend((splits_by_row_id && !self.roles.key.is_empty()).then_some(FitPrecondition::Key));
+        out.extend(self.split.column().map(|_| FitPrecondition::Split));
+        out.extend((self.classifier == Some(true)).then_some(FitPrecondition::Classes));
         let numbers = numeric_target || self.roles.weight.is_some() || self.roles.offset.is_some();
-        out.extend(numbers.then_some(Fact::Numbers));
+        out.extend(numbers.then_some(FitPrecondition::Numbers));
         out
     }
 
@@ -249,24 +249,24 @@ impl Fitting {
         Some(TargetSpec { column, data_type, kind })
     }
 
-    pub(crate) fn type_of(&self, column: &str) -> Option<Type> {
+    pub(crate) fn type_of(&self, column: &str) -> Option<FeatureType> {
         self.inputs.iter().find(|(n, _)| n == column).map(|(_, ty)| *ty)
     }
 }
 
 /// Returns whether a column of this kind can be stored in an encoded shard.
-pub(crate) fn encodes(kind: &Kind) -> bool {
+pub(crate) fn is_encodable(kind: &FeatureColumnKind) -> bool {
     match kind {
         // Vectors are expanded into numeric columns once their size is known.
-        Kind::Plain(ty) => ty.is_numeric_feature() || *ty == Type::Vector,
-        Kind::Slots | Kind::Sparse(_) | Kind::Words => true,
-        Kind::Other(_) => false,
+        FeatureColumnKind::Plain(ty) => ty.is_numeric_feature() || *ty == FeatureType::Vector,
+        FeatureColumnKind::Slots | FeatureColumnKind::Sparse(_) | FeatureColumnKind::Words => true,
+        FeatureColumnKind::Other(_) => false,
     }
 }
 
 /// Returns warnings about input features, based on the profile's moments: integers too large for a float, and columns
 /// that look like row numbers.
-pub fn profile_warnings(pipeline: &Pipeline, profile: &Value) -> Result<Vec<String>, FitError> {
-    let inputs: BTreeMap<String, Type> = pipeline.typed_inputs().into_iter().collect();
-    measure::profile_warnings(&inputs, profile)
+pub fn profile_warnings(pipeline: &FeaturePipeline, profile: &Value) -> Result<Vec<String>, FitError> {
+    let inputs: BTreeMap<String, FeatureType> = pipeline.typed_inputs().into_iter().collect();
+    fit_statistics::profile_warnings(&inputs, profile)
 }

@@ -2,9 +2,9 @@
 //!
 //! [`RunQueries`] is implemented both for a single process ([`local`]) and for a cluster.
 
-pub mod asked;
 mod failure;
 pub mod local;
+pub mod planned_query;
 pub mod wire;
 
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
-pub use self::failure::{CHANGED, failure};
-use crate::error::DataError;
-pub use crate::sql::JOB_PATH;
-use sheaf_job::{Param, Table};
+pub use self::failure::{INPUT_CHANGED_PREFIX, failure};
+use sheaf_job::{JobParam, TableSpec};
+pub use sheaf_sql::sql::JOB_PATH;
+use sheaf_storage::error::DataError;
 
 /// An ad-hoc query.
 #[derive(Debug, Clone, Default)]
@@ -28,9 +28,9 @@ pub struct QueryRequest {
     /// A single SELECT statement. Errors refer to it by the path [`JOB_PATH`].
     pub sql: String,
     /// The tables that the query can read.
-    pub tables: Vec<Table>,
+    pub tables: Vec<TableSpec>,
     /// Values of `$name`.
-    pub params: BTreeMap<String, Param>,
+    pub params: BTreeMap<String, JobParam>,
     /// The value of `now()`, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// Row limit. Without an ORDER BY, it is unspecified which rows are returned.
@@ -53,14 +53,14 @@ pub struct QueryProgress {
 }
 
 /// A stream of result batches.
-pub type Rows = Pin<Box<dyn Stream<Item = Result<RecordBatch, DataError>> + Send>>;
+pub type RowStream = Pin<Box<dyn Stream<Item = Result<RecordBatch, DataError>> + Send>>;
 
 /// The streaming result of a query. Dropping it cancels the query.
 pub struct QueryRows {
     /// Schema of all batches.
     pub schema: SchemaRef,
     /// The rows.
-    pub rows: Rows,
+    pub rows: RowStream,
     /// Warnings for the user.
     pub warnings: Vec<String>,
 }

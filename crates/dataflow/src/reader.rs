@@ -15,64 +15,78 @@ use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{StreamExt, TryStreamExt};
+use sheaf_formats::batches::BATCH_ROWS;
+use sheaf_formats::source::{DatasetSource, LoadUnit};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use crate::batches::BATCH_ROWS;
-use crate::error::DataError;
-use crate::load::{AHEAD, Batches, Loader, Piece, Program};
+use crate::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
 use crate::pages::StageDataset;
 use crate::prepared::PreparedShard;
-use crate::source::{Source, Unit};
-use crate::stores::Stores;
-use crate::view::View;
+use crate::view::EncodingSpec;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
 /// The assumed upper bound on the bytes of decompressed pages that a decoder holds at a time, over all columns.
-const MOST_PAGES: u64 = 64 << 20;
+const MAX_OPEN_PAGE_BYTES: u64 = 64 << 20;
 
 /// Reads the shards of a dataset.
 #[derive(Debug, Clone)]
-pub struct Reader {
-    loader: Arc<Loader>,
-    program: Arc<Program>,
+pub struct ShardReader {
+    loader: Arc<UnitLoader>,
+    query: Arc<CompiledPrepare>,
 }
 
-impl Reader {
+impl ShardReader {
     /// Opens a dataset to read row ids and the given prepared columns, or all columns if `columns` is `None`. No row is
     /// read yet.
-    pub async fn open(dataset: impl Into<StageDataset>, stores: Stores, columns: Option<Vec<String>>) -> Result<Self, DataError> {
+    pub async fn open(
+        dataset: impl Into<StageDataset>,
+        stores: StoreRegistry,
+        columns: Option<Vec<String>>,
+    ) -> Result<Self, DataError> {
         Self::open_with(dataset.into(), stores, columns, true).await
     }
 
     /// Opens a dataset to read the input columns of an encoded view. Row ids are computed only if the view needs them.
-    pub async fn open_view(dataset: impl Into<StageDataset>, stores: Stores, view: &View) -> Result<Self, DataError> {
+    pub async fn open_view(
+        dataset: impl Into<StageDataset>,
+        stores: StoreRegistry,
+        view: &EncodingSpec,
+    ) -> Result<Self, DataError> {
         Self::open_with(dataset.into(), stores, Some(view.inputs()), view.reads_row_ids()).await
     }
 
     #[inline(never)]
     fn open_with(
         dataset: StageDataset,
-        stores: Stores,
+        stores: StoreRegistry,
         columns: Option<Vec<String>>,
         ids: bool,
     ) -> BoxFuture<'static, Result<Self, DataError>> {
         Box::pin(async move {
             dataset.validate()?;
-            if matches!(dataset.outline().source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
-                return Err(DataError::internal("reader", "text files and query results must be materialized before they are read as shards"));
+            if matches!(
+                dataset.without_paged_files().source,
+                DatasetSource::Csv(_) | DatasetSource::Rows(_) | DatasetSource::Query(_)
+            ) {
+                return Err(DataError::internal(
+                    "reader",
+                    "text files and query results must be materialized before they are read as shards",
+                ));
             }
-            let program = Program::compile(dataset.outline(), &stores, columns.as_deref(), ids).await?;
-            let loader = Loader::new(dataset, stores);
-            Ok(Self { loader: Arc::new(loader), program: Arc::new(program) })
+            let query = CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), ids).await?;
+            let loader = UnitLoader::new(dataset, stores);
+            Ok(Self { loader: Arc::new(loader), query: Arc::new(query) })
         })
     }
 
     /// Returns the schema of the shards. Its columns have the order of the prepared schema.
     pub fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.program.schema)
+        Arc::clone(&self.query.schema)
     }
 
     /// Counts the rows of a load unit that pass the filter.
-    pub async fn count(&self, unit: u32) -> Result<u64, DataError> {
+    pub async fn count_unit_rows(&self, unit: u32) -> Result<u64, DataError> {
         let missing = || DataError::internal("reader", format!("load unit {unit} not found"));
         let unit = *self.loader.dataset.units.get(unit as usize).ok_or_else(missing)?;
         self.loader.count(unit).await
@@ -83,9 +97,9 @@ impl Reader {
     /// The estimate covers the compressed bytes of a row group, its open pages, the batches in flight, and the rows of
     /// a shard before and after they are concatenated. For remote files, it includes the row groups that are
     /// prefetched.
-    pub async fn working_bytes(&self, range: Range<u32>) -> Result<u64, DataError> {
+    pub async fn estimate_working_bytes(&self, range: Range<u32>) -> Result<u64, DataError> {
         let dataset = &self.loader.dataset;
-        let (size, wanted) = (dataset.most_rows(), dataset.rows_of(range));
+        let (size, wanted) = (dataset.max_shard_rows(), dataset.shard_row_range(range));
         let (mut first, mut units) = (0, Vec::new());
         for unit in &dataset.units {
             let rows = first..first + unit.rows;
@@ -95,49 +109,59 @@ impl Reader {
             }
         }
         // The sizes are in the footers, which are read concurrently.
-        let measure = |unit: Unit| async move { self.loader.sizes(&self.program, &unit).await.map(|sizes| (unit, sizes)) };
+        let measure = |unit: LoadUnit| async move { self.loader.sizes(&self.query, &unit).await.map(|sizes| (unit, sizes)) };
         let sizes: Vec<_> = futures::stream::iter(units).map(measure).buffered(PREFETCH_UNITS).try_collect().await?;
-        let (mut most, mut prefetched) = (0, 0);
-        for (at, (unit, (stored, plain))) in sizes.into_iter().enumerate() {
-            let a_row = plain.div_ceil(unit.source_rows.max(1)) + size_of::<u128>() as u64;
-            let in_flight = 2 * size + (AHEAD as u64 + 2) * BATCH_ROWS as u64;
-            most = most.max(stored + plain.min(MOST_PAGES) + a_row * in_flight);
-            let remote = self.loader.estimate_remote_bytes(&self.program, &unit);
-            prefetched += remote.filter(|bytes| at > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
+        let (mut peak, mut prefetched) = (0, 0);
+        for (index, (unit, (compressed, uncompressed))) in sizes.into_iter().enumerate() {
+            let row_bytes = uncompressed.div_ceil(unit.source_rows.max(1)) + size_of::<u128>() as u64;
+            let in_flight = 2 * size + (BUFFERED_BATCHES as u64 + 2) * BATCH_ROWS as u64;
+            peak = peak.max(compressed + uncompressed.min(MAX_OPEN_PAGE_BYTES) + row_bytes * in_flight);
+            let remote = self.loader.estimate_remote_bytes(&self.query, &unit);
+            prefetched += remote.filter(|bytes| index > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
         }
-        Ok(most + prefetched.min(PREFETCH_BYTES))
+        Ok(peak + prefetched.min(PREFETCH_BYTES))
     }
 
     /// Streams the shards of a range in order, ignoring any beyond the end of the dataset. The dataset's rows must have
     /// been counted.
     pub fn shards(&self, range: Range<u32>) -> BoxStream<'static, Result<PreparedShard, DataError>> {
-        let cursor = Cursor::new(Arc::clone(&self.loader), Arc::clone(&self.program), range);
+        let cursor = ShardCursor::new(Arc::clone(&self.loader), Arc::clone(&self.query), range);
         try_unfold(cursor, |mut cursor| async move { Ok(cursor.next().await?.map(|shard| (shard, cursor))) }).boxed()
     }
 }
 
 /// Iterates over load units and regroups their batches into shards.
-struct Cursor {
-    loader: Arc<Loader>,
-    program: Arc<Program>,
+struct ShardCursor {
+    loader: Arc<UnitLoader>,
+    query: Arc<CompiledPrepare>,
     shard: u32,
     end: u32,
     /// The global row number at which `shard` starts.
-    first: u64,
+    first_row: u64,
     units: UnitQueue,
-    batches: Option<Batches>,
-    pending: VecDeque<Piece>,
+    batches: Option<DecodedBatches>,
+    pending: VecDeque<PreparedBatch>,
     pending_rows: usize,
 }
 
-impl Cursor {
-    fn new(loader: Arc<Loader>, program: Arc<Program>, range: Range<u32>) -> Self {
+impl ShardCursor {
+    fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, range: Range<u32>) -> Self {
         let dataset = &loader.dataset;
         let end = range.end.min(dataset.shards());
-        let rows = dataset.rows_of(range.start..end);
+        let rows = dataset.shard_row_range(range.start..end);
         let first = rows.start;
-        let units = UnitQueue::new(Arc::clone(&loader), Arc::clone(&program), rows);
-        Self { loader, program, shard: range.start, end, first, units, batches: None, pending: VecDeque::new(), pending_rows: 0 }
+        let units = UnitQueue::new(Arc::clone(&loader), Arc::clone(&query), rows);
+        Self {
+            loader,
+            query,
+            shard: range.start,
+            end,
+            first_row: first,
+            units,
+            batches: None,
+            pending: VecDeque::new(),
+            pending_rows: 0,
+        }
     }
 
     async fn next(&mut self) -> Result<Option<PreparedShard>, DataError> {
@@ -148,20 +172,20 @@ impl Cursor {
         if !dataset.counted {
             return Err(DataError::internal("reader", "the rows that pass the filter have not been counted"));
         }
-        let rows = dataset.rows_at(self.shard, self.first) as usize;
+        let rows = dataset.shard_row_count(self.shard, self.first_row) as usize;
         while self.pending_rows < rows {
-            let piece = self.load().await?;
-            self.pending_rows += piece.rows();
-            self.pending.push_back(piece);
+            let batch = self.next_batch().await?;
+            self.pending_rows += batch.rows();
+            self.pending.push_back(batch);
         }
-        let shard = self.cut(rows)?;
+        let shard = self.take_shard(rows)?;
         self.shard += 1;
-        self.first += rows as u64;
+        self.first_row += rows as u64;
         Ok(Some(shard))
     }
 
     /// Returns the next batch, and starts the next load unit when the current one is exhausted.
-    async fn load(&mut self) -> Result<Piece, DataError> {
+    async fn next_batch(&mut self) -> Result<PreparedBatch, DataError> {
         loop {
             if let Some(batches) = &mut self.batches
                 && let Some(piece) = batches.next().await?
@@ -174,7 +198,7 @@ impl Cursor {
     }
 
     /// Builds the current shard from the first `rows` rows of the pending batches.
-    fn cut(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
+    fn take_shard(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
         let (mut batches, mut row_ids) = (Vec::new(), Vec::with_capacity(rows));
         let mut missing = rows;
         while missing > 0 {
@@ -189,13 +213,13 @@ impl Cursor {
             batches.push(piece.batch);
         }
         self.pending_rows -= rows;
-        Ok(PreparedShard { index: self.shard, batch: join(&self.program.schema, &batches, rows)?, row_ids })
+        Ok(PreparedShard { index: self.shard, batch: concat_shard(&self.query.schema, &batches, rows)?, row_ids })
     }
 }
 
-fn join(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
+fn concat_shard(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
     let joined = match schema.fields().is_empty() {
-        true => crate::batches::batch(schema, Vec::new(), rows),
+        true => sheaf_formats::batches::new_batch(schema, Vec::new(), rows),
         false => concat_batches(schema, batches).map_err(Into::into),
     };
     joined.map_err(|e| DataError::internal("shard", e))

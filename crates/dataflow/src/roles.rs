@@ -4,16 +4,16 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::{FieldRef, Schema};
-use sheaf_job::features::Plan;
-use sheaf_job::features::frame::{Col, Frame, Kind};
-use sheaf_job::{Job, JobError, Split, Strata, TimeSplit};
+use sheaf_job::features::FeaturePlan;
+use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use sheaf_job::{Job, JobError, SplitSpec, Stratification, TimeSplit};
 
-use crate::features::kinds::type_name;
-use crate::features::{Type, expression};
+use crate::features::column_types::type_name;
+use crate::features::{FeatureType, expression};
 use crate::target;
 
 /// Returns the prepared columns with their roles assigned, and appends any validation errors to `errors`.
-pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> Frame {
+pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> FeatureSchema {
     let mut frame = columns(prepared);
     let mut names = HashSet::new();
     for field in prepared.fields() {
@@ -22,15 +22,15 @@ pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) ->
             errors.push(error.hint("rename one of them with AS"));
         }
     }
-    for (path, role, name) in listed(job) {
-        assign(&mut frame, &path, role, &name, errors);
+    for (path, role, name) in declared_roles(job) {
+        assign_role(&mut frame, &path, role, &name, errors);
     }
-    for col in frame.cols.iter_mut().filter(|col| col.role.is_none() && is_row_label(&col.name)) {
+    for col in frame.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
         (col.role, col.feature) = (Some(ROW_LABEL.to_owned()), false);
     }
-    categorical(job, &mut frame, errors);
-    types(job, &frame, errors);
-    fractions(job, errors);
+    mark_categorical(job, &mut frame, errors);
+    validate_role_types(job, &frame, errors);
+    validate_split_fractions(job, errors);
     frame
 }
 
@@ -39,25 +39,25 @@ pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) ->
 pub(crate) const ROW_LABEL: &str = "row label";
 
 /// Returns whether `name` is an index column written by pandas, such as `__index_level_0__`.
-fn is_row_label(name: &str) -> bool {
+fn is_pandas_index(name: &str) -> bool {
     let level = name.strip_prefix("__index_level_").and_then(|rest| rest.strip_suffix("__"));
     level.is_some_and(|level| !level.is_empty() && level.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// Returns the prepared columns without roles.
-pub(crate) fn columns(prepared: &Schema) -> Frame {
+pub(crate) fn columns(prepared: &Schema) -> FeatureSchema {
     let column = |field: &FieldRef| {
-        let kind = match Type::of(field.data_type()) {
-            Some(ty) => Kind::Plain(ty),
-            None => Kind::Other(type_name(field.data_type())),
+        let kind = match FeatureType::from_arrow(field.data_type()) {
+            Some(ty) => FeatureColumnKind::Plain(ty),
+            None => FeatureColumnKind::Other(type_name(field.data_type())),
         };
-        Col { kind, ..Col::plain(field.name(), Type::Bool) }
+        FeatureColumn { kind, ..FeatureColumn::plain(field.name(), FeatureType::Bool) }
     };
     prepared.fields().iter().map(column).collect()
 }
 
 /// Returns the `(path, role, column)` of every role in the job, with the exclusive roles first.
-fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
+fn declared_roles(job: &Job) -> Vec<(String, &'static str, String)> {
     let roles = &job.columns;
     let mut out = Vec::new();
     let single = [
@@ -71,13 +71,13 @@ fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
     for (role, name) in single {
         out.extend(name.iter().map(|n| (format!("columns.{role}"), role, n.clone())));
     }
-    if let Some(Split::Column { column, .. }) = &job.split {
+    if let Some(SplitSpec::Column { column, .. }) = &job.split {
         out.push(("split.column".into(), "split", column.clone()));
     }
-    if let Some(Split::Time(TimeSplit { column: Some(column), .. })) = &job.split {
+    if let Some(SplitSpec::Time(TimeSplit { column: Some(column), .. })) = &job.split {
         out.push(("split.column".into(), "split", column.clone()));
     }
-    if let Some(Split::Random { strata: Some(Strata { column: Some(column), .. }), .. }) = &job.split {
+    if let Some(SplitSpec::Random { strata: Some(Stratification { column: Some(column), .. }), .. }) = &job.split {
         out.push(("split.column".into(), "split", column.clone()));
     }
     for (role, names) in [("key", &roles.key), ("ignore", &roles.ignore)] {
@@ -89,9 +89,9 @@ fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
 
 /// Assigns `role` to the column `name`. Target, weight and offset are exclusive. Key, time, group, query, split and
 /// ignore may share a column.
-fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
+fn assign_role(frame: &mut FeatureSchema, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
     let Some(col) = frame.get_mut(name) else {
-        errors.push(frame.unknown(path, name));
+        errors.push(frame.unknown_column_error(path, name));
         return;
     };
     match &mut col.role {
@@ -106,46 +106,49 @@ fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Ve
     col.feature = false;
 }
 
-fn categorical(job: &Job, frame: &mut Frame, errors: &mut Vec<JobError>) {
+fn mark_categorical(job: &Job, frame: &mut FeatureSchema, errors: &mut Vec<JobError>) {
     for (i, name) in job.columns.categorical.iter().enumerate() {
         let path = format!("columns.categorical[{i}]");
         match frame.get_mut(name) {
-            None => errors.push(frame.unknown(&path, name)),
-            Some(col) if col.ty().is_some_and(Type::is_integer) => col.categorical = true,
+            None => errors.push(frame.unknown_column_error(&path, name)),
+            Some(col) if col.ty().is_some_and(FeatureType::is_integer) => col.categorical = true,
             // Strings and booleans are always categorical.
-            Some(col) if matches!(col.ty(), Some(Type::Text | Type::Bool)) => {}
+            Some(col) if matches!(col.ty(), Some(FeatureType::Text | FeatureType::Bool)) => {}
             Some(col) => {
-                let message = format!("column `{name}` is {}; only integer columns can be marked as categorical", col.kind.name());
+                let message =
+                    format!("column `{name}` is {}; only integer columns can be marked as categorical", col.kind.name());
                 errors.push(JobError::at(path, message).hint("cast it in `prepare`, or remove it from the list"));
             }
         }
     }
 }
 
-fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
+fn validate_role_types(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobError>) {
     for (role, name) in [("weight", &job.columns.weight), ("offset", &job.columns.offset)] {
         let Some(col) = name.as_deref().and_then(|n| frame.get(n)) else { continue };
-        if !col.ty().is_some_and(Type::is_number) {
+        if !col.ty().is_some_and(FeatureType::is_number) {
             let message = format!("column `{}` is {}; the {role} must be numeric", col.name, col.kind.name());
             errors.push(JobError::at(format!("columns.{role}"), message).hint("cast it in `prepare`"));
         }
     }
-    if let Some(Split::Column { column, .. }) = &job.split
+    if let Some(SplitSpec::Column { column, .. }) = &job.split
         && let Some(col) = frame.get(column)
-        && col.ty() != Some(Type::Text)
+        && col.ty() != Some(FeatureType::Text)
     {
-        let message = format!("column `{column}` is {}; the split column must be text with the name of each row's split", col.kind.name());
-        errors
-            .push(JobError::at("split.column", message).hint("create one in `prepare`: CASE WHEN … THEN 'test' ELSE 'train' END"));
+        let message =
+            format!("column `{column}` is {}; the split column must be text with the name of each row's split", col.kind.name());
+        errors.push(
+            JobError::at("split.column", message).hint("create one in `prepare`: CASE WHEN … THEN 'test' ELSE 'train' END"),
+        );
     }
-    if let Some(Split::Time(split)) = &job.split
+    if let Some(SplitSpec::Time(split)) = &job.split
         && let Some(col) = split.column.as_ref().or(job.columns.time.as_ref()).and_then(|name| frame.get(name))
-        && !matches!(col.ty(), Some(Type::Date | Type::Timestamp))
+        && !matches!(col.ty(), Some(FeatureType::Date | FeatureType::Timestamp))
     {
         let message = format!("column `{}` is {}; a split by time needs a date or timestamp column", col.name, col.kind.name());
         errors.push(JobError::at("split", message).hint("create one in `prepare`: CAST(… AS TIMESTAMP)"));
     }
-    if let Some(Split::Random { strata: Some(strata), .. }) = &job.split
+    if let Some(SplitSpec::Random { strata: Some(strata), .. }) = &job.split
         && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| frame.get(name))
         && !col.ty().is_some_and(|ty| ty.is_category() || ty.is_number())
     {
@@ -156,18 +159,18 @@ fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     target::validate(job, frame, errors);
 }
 
-fn fractions(job: &Job, errors: &mut Vec<JobError>) {
-    let Some(Split::Random { test, validation, .. }) = &job.split else { return };
-    let fine = |f: f64| (0.0..1.0).contains(&f);
-    if !fine(*test) || !fine(*validation) || test + validation >= 1.0 {
+fn validate_split_fractions(job: &Job, errors: &mut Vec<JobError>) {
+    let Some(SplitSpec::Random { test, validation, .. }) = &job.split else { return };
+    let is_fraction = |f: f64| (0.0..1.0).contains(&f);
+    if !is_fraction(*test) || !is_fraction(*validation) || test + validation >= 1.0 {
         let message = format!("test {test} and validation {validation} are not valid fractions or leave no training rows");
         errors.push(JobError::at("split", message).hint("each must be at least 0, and their sum less than 1"));
     }
 }
 
 /// Validates roles and steps against the prepared columns.
-pub(crate) fn plan(job: &Job, prepared: &Schema) -> Result<Plan, Vec<JobError>> {
+pub(crate) fn plan(job: &Job, prepared: &Schema) -> Result<FeaturePlan, Vec<JobError>> {
     let mut errors = Vec::new();
-    let frame = frame(job, prepared, &mut errors);
-    sheaf_job::features::plan(job, frame, errors, &expression::Planning)
+    let frame = assign_roles(job, prepared, &mut errors);
+    sheaf_job::features::plan_features(job, frame, errors, &expression::ExpressionPlanner)
 }

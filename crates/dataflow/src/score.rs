@@ -4,41 +4,41 @@
 //! that it is in.
 
 mod column_names;
-mod counted;
 mod details;
+mod drift_counts;
 mod input;
-mod passing;
+mod streaming;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::fitted_pipeline::Pipeline;
+use crate::fitted_pipeline::FeaturePipeline;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 pub use column_names::{IMPORT_STEP, match_imported_names};
 use datafusion::prelude::SessionContext;
-use details::Columns;
-pub use input::{pipeline_features, set_input, training_spelling};
-pub use passing::{Passing, WholeTable, flatten_structs};
+use details::DetailColumns;
+pub use input::{pipeline_features, set_input, training_parse_options};
 use serde::{Deserialize, Serialize};
-use sheaf_job::Details;
-use sheaf_job::features::frame::meant;
-use sheaf_learn::drift::Watch;
-use sheaf_learn::model::{Model, Score, Task, likeliest};
-use sheaf_learn::shard::{EncodedShard, Schema as ShardSchema};
+use sheaf_job::PredictionDetails;
+use sheaf_job::features::frame::suggest_name;
+use sheaf_learn::drift::DriftSpec;
+use sheaf_learn::model::{Model, ModelScorer, PredictionTask, most_probable_class};
+use sheaf_learn::shard::{EncodedSchema, EncodedShard};
+pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
 
-use crate::features::render::one_value;
-use crate::features::{FitError, Type};
+use crate::features::canonical_string::parse_scalar;
+use crate::features::{FeatureType, FitError};
 use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
-use crate::view::{CompiledView, View};
+use crate::view::{CompiledView, EncodingSpec};
 
 /// Everything needed to score rows. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Scorer {
+pub struct ScorerSpec {
     /// The fitted feature pipeline.
-    pub pipeline: Pipeline,
+    pub pipeline: FeaturePipeline,
     /// The trained model.
     pub model: Model,
     /// Key columns, which are written first.
@@ -47,24 +47,24 @@ pub struct Scorer {
     pub keep: Vec<String>,
     /// Optional outputs, such as feature contributions.
     #[serde(default)]
-    pub details: Details,
+    pub details: PredictionDetails,
     /// The mean contribution of each feature of a linear model, which is the baseline for its contributions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected: Vec<f64>,
     /// The drift monitoring to perform while scoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watch: Option<Arc<Watch>>,
+    pub watch: Option<Arc<DriftSpec>>,
 }
 
-impl Scorer {
+impl ScorerSpec {
     /// Creates a scorer that outputs only the predictions.
-    pub fn new(pipeline: Pipeline, model: Model) -> Self {
+    pub fn new(pipeline: FeaturePipeline, model: Model) -> Self {
         Self {
             pipeline,
             model,
             key: Vec::new(),
             keep: Vec::new(),
-            details: Details::default(),
+            details: PredictionDetails::default(),
             expected: Vec::new(),
             watch: None,
         }
@@ -74,7 +74,7 @@ impl Scorer {
     ///
     /// The inputs of an imported model are also matched to the schema, with [`match_imported_names`].
     #[must_use]
-    pub fn watching(mut self, mut watch: Option<Arc<Watch>>, prepared: &Schema) -> Self {
+    pub fn with_monitoring(mut self, mut watch: Option<Arc<DriftSpec>>, prepared: &Schema) -> Self {
         match_imported_names(&mut self.pipeline, prepared);
         if let Some(watch) = &mut watch {
             Arc::make_mut(watch).slices.retain(|name| prepared.column_with_name(name).is_some());
@@ -84,7 +84,7 @@ impl Scorer {
 
     /// Returns the prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut out = View::scoring(&self.pipeline).inputs();
+        let mut out = EncodingSpec::scoring(&self.pipeline).inputs();
         out.extend(self.key.iter().chain(&self.keep).cloned());
         out.extend(self.watch.iter().flat_map(|watch| watch.slices.clone()));
         out.sort();
@@ -94,45 +94,46 @@ impl Scorer {
 
     /// Compiles the scorer for batches with the schema `prepared`. Target, weight and split columns are not required.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledScorer, FitError> {
-        let view = View::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
-        let damaged = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not match its features: {e}"));
+        let view = EncodingSpec::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
+        let mismatch =
+            |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not match its features: {e}"));
         // The view has no target, and so no classes.
-        let features = ShardSchema { classes: self.pipeline.schema.classes.clone(), ..view.schema().clone() };
-        self.model.check(&features).map_err(damaged)?;
+        let features = EncodedSchema { classes: self.pipeline.schema.classes.clone(), ..view.schema().clone() };
+        self.model.check(&features).map_err(mismatch)?;
         let mut fields: Vec<Field> = Vec::new();
         let mut carried = Vec::new();
         for name in self.key.iter().chain(&self.keep) {
             if fields.iter().any(|f| f.name() == name) {
                 continue;
             }
-            let at = position(&prepared, name)?;
+            let at = output_column_index(&prepared, name)?;
             carried.push(at);
             fields.push(prepared.field(at).clone());
         }
         let number = |name: &str| Field::new(name, DataType::Float64, true);
         let classes = match self.model.task() {
-            Task::Regression | Task::Ranking | Task::Anomaly | Task::Cluster => None,
-            Task::Binary | Task::Multiclass => Some(Classes::of(self.pipeline.target.as_ref())?),
+            PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => None,
+            PredictionTask::Binary | PredictionTask::Multiclass => Some(ClassLabels::from_target(self.pipeline.target.as_ref())?),
         };
         match &classes {
             Some(classes) => {
                 fields.push(Field::new("prediction", classes.values.data_type().clone(), true));
-                fields.extend(classes.columns().iter().map(|name| number(name)));
+                fields.extend(classes.probability_columns().iter().map(|name| number(name)));
             }
-            None if self.model.task() == Task::Cluster => {
+            None if self.model.task() == PredictionTask::Cluster => {
                 fields.extend([Field::new("cluster", DataType::Int32, true), number("distance")]);
             }
             None => fields.push(number("prediction")),
         }
-        let finds_anomalies = self.model.kind().threshold().is_some();
+        let finds_anomalies = self.model.kind().anomaly_threshold().is_some();
         fields.extend(finds_anomalies.then(|| Field::new("anomaly", DataType::Boolean, true)));
-        let details = Columns::new(self, &features)?;
-        fields.extend(details.iter().flat_map(Columns::fields));
-        unambiguous(&fields)?;
+        let details = DetailColumns::new(self, &features)?;
+        fields.extend(details.iter().flat_map(DetailColumns::fields));
+        check_unique_names(&fields)?;
         Ok(CompiledScorer {
             inputs: self.inputs(),
             input_types: self.pipeline.typed_inputs().into_iter().collect(),
-            opened: self.model.open(&features),
+            predictor: self.model.create_scorer(&features),
             model: self.model.clone(),
             features,
             view,
@@ -149,25 +150,25 @@ impl Scorer {
 pub struct CompiledScorer {
     inputs: Vec<String>,
     /// The type that each feature column had in training.
-    input_types: HashMap<String, Type>,
+    input_types: HashMap<String, FeatureType>,
     model: Model,
-    opened: Box<dyn Score>,
-    features: ShardSchema,
+    predictor: Box<dyn ModelScorer>,
+    features: EncodedSchema,
     view: CompiledView,
     carried: Vec<usize>,
-    classes: Option<Classes>,
-    details: Option<Columns>,
-    watch: Option<Arc<Watch>>,
+    classes: Option<ClassLabels>,
+    details: Option<DetailColumns>,
+    watch: Option<Arc<DriftSpec>>,
     schema: SchemaRef,
 }
 
 /// The class labels of a classifier.
-struct Classes {
+struct ClassLabels {
     /// The labels in class order, in the target's type.
     values: ArrayRef,
     /// For multiclass models, the class names, each of which gets a probability column. A binary model has one
     /// probability, that of the second class.
-    many: Option<Vec<String>>,
+    multiclass_names: Option<Vec<String>>,
 }
 
 impl CompiledScorer {
@@ -191,13 +192,13 @@ impl CompiledScorer {
 
     /// Returns the recommended number of rows per batch, which bounds the memory for optional outputs. Predictions do
     /// not depend on it.
-    pub fn rows_at_once(&self) -> usize {
-        self.details.as_ref().map_or(usize::MAX, Columns::rows_at_once)
+    pub fn batch_rows(&self) -> usize {
+        self.details.as_ref().map_or(usize::MAX, DetailColumns::batch_rows)
     }
 
     /// Returns the working memory for the optional outputs of a batch of that size.
-    pub fn bytes_at_once(&self) -> usize {
-        self.details.as_ref().map_or(0, |details| details.bytes(details.rows_at_once()))
+    pub fn batch_bytes(&self) -> usize {
+        self.details.as_ref().map_or(0, |details| details.bytes(details.batch_rows()))
     }
 
     /// Scores a batch, preserving its row order. A row with a missing feature that no step imputes gets null
@@ -206,36 +207,39 @@ impl CompiledScorer {
         let rows = batch.num_rows();
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
         let encoded: EncodedShard = self.view.encode(&shard)?;
-        let scores = self.opened.predict(&encoded, 0..rows);
-        let outputs = self.model.outputs(&self.features);
+        let scores = self.predictor.predict(&encoded, 0..rows);
+        let outputs = self.model.output_count(&self.features);
         let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(batch.column(*at))).collect();
-        columns.extend(self.classes.as_ref().map(|classes| classes.of_scores(&scores, self.model.cut())).transpose()?);
+        columns
+            .extend(self.classes.as_ref().map(|classes| classes.predict(&scores, self.model.decision_threshold())).transpose()?);
         columns.extend((0..outputs).map(|output| {
             let numbers = scores.iter().skip(output).step_by(outputs).map(|s| (!s.is_nan()).then_some(*s));
             match (self.model.task(), output) {
-                (Task::Cluster, 0) => Arc::new(numbers.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef,
+                (PredictionTask::Cluster, 0) => {
+                    Arc::new(numbers.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef
+                }
                 _ => Arc::new(numbers.collect::<Float64Array>()) as ArrayRef,
             }
         }));
         columns.extend(self.model.anomalies(&scores).map(|flags| Arc::new(BooleanArray::from(flags)) as ArrayRef));
         if let Some(details) = &self.details {
-            columns.extend(details.make(self.model.bare(), &self.features, &encoded)?);
+            columns.extend(details.compute(self.model.base_model(), &self.features, &encoded)?);
         }
-        let made = |source| FitError::Arrow { what: "write predictions".into(), source };
-        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(made)
+        let arrow_error = |source| FitError::Arrow { what: "write predictions".into(), source };
+        RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow_error)
     }
 }
 
-impl Classes {
-    fn of(target: Option<&TargetSpec>) -> Result<Classes, FitError> {
+impl ClassLabels {
+    fn from_target(target: Option<&TargetSpec>) -> Result<ClassLabels, FitError> {
         let target = target.filter(|target| !target.classes().is_empty()).ok_or_else(|| {
             FitError::Data("the model predicts classes, but its pipeline has none; the model is corrupt or was modified".into())
         })?;
         let names = target.classes();
         let value = |text: &String| match target.data_type {
             // A decimal class is written as a number.
-            Type::Decimal(..) => one_value(text, Type::Float64),
-            ty => one_value(text, ty),
+            FeatureType::Decimal(..) => parse_scalar(text, FeatureType::Float64),
+            ty => parse_scalar(text, ty),
         };
         let class = |text: &String| {
             let (column, ty) = (&target.column, target.data_type.name());
@@ -243,13 +247,13 @@ impl Classes {
         };
         let values = names.iter().map(class).collect::<Result<Vec<_>, _>>()?;
         let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
-        let values = arrow::compute::concat(&values).map_err(written)?;
-        Ok(Classes { values, many: matches!(target.kind, TargetKind::Multiclass { .. }).then_some(names) })
+        let values = arrow::compute::concat(&values).map_err(class_output_error)?;
+        Ok(ClassLabels { values, multiclass_names: matches!(target.kind, TargetKind::Multiclass { .. }).then_some(names) })
     }
 
     /// Returns the names of the probability columns.
-    fn columns(&self) -> Vec<String> {
-        match &self.many {
+    fn probability_columns(&self) -> Vec<String> {
+        match &self.multiclass_names {
             None => vec!["probability".into()],
             Some(names) => names.iter().map(|name| format!("probability_{name}")).collect(),
         }
@@ -257,35 +261,34 @@ impl Classes {
 
     /// Returns the predicted class of every row. A binary model predicts the positive class if the score is at least
     /// `threshold`.
-    fn of_scores(&self, scores: &[f64], cut: f64) -> Result<ArrayRef, FitError> {
+    fn predict(&self, scores: &[f64], threshold: f64) -> Result<ArrayRef, FitError> {
         let class = |row: &[f64]| match row {
             row if row.iter().any(|s| s.is_nan()) => None,
-            [score] => Some(u32::from(*score >= cut)),
-            row => Some(likeliest(row) as u32),
+            [score] => Some(u32::from(*score >= threshold)),
+            row => Some(most_probable_class(row) as u32),
         };
-        let rows = scores.chunks_exact(self.many.as_ref().map_or(1, Vec::len));
-        arrow::compute::take(&self.values, &rows.map(class).collect::<UInt32Array>(), None).map_err(written)
+        let rows = scores.chunks_exact(self.multiclass_names.as_ref().map_or(1, Vec::len));
+        arrow::compute::take(&self.values, &rows.map(class).collect::<UInt32Array>(), None).map_err(class_output_error)
     }
 }
 
-fn written(source: arrow::error::ArrowError) -> FitError {
+fn class_output_error(source: arrow::error::ArrowError) -> FitError {
     FitError::Arrow { what: "write classes".into(), source }
 }
 
-pub(crate) fn position(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
+pub(crate) fn output_column_index(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
     prepared.column_with_name(name).map(|(at, _)| at).ok_or_else(|| {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
-        let hint = meant(name, names, "available columns:");
+        let hint = suggest_name(name, names, "available columns:");
         FitError::Data(format!("output column `{name}` not found; {hint}"))
     })
 }
 
-pub(crate) fn unambiguous(fields: &[Field]) -> Result<(), FitError> {
+pub(crate) fn check_unique_names(fields: &[Field]) -> Result<(), FitError> {
     match fields.iter().enumerate().find(|(i, f)| fields[..*i].iter().any(|g| g.name() == f.name())) {
         None => Ok(()),
         Some((_, field)) => {
-            let message =
-                format!("duplicate output column `{}`; rename the input column in `prepare`", field.name());
+            let message = format!("duplicate output column `{}`; rename the input column in `prepare`", field.name());
             Err(FitError::Data(message))
         }
     }

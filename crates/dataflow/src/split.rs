@@ -8,15 +8,15 @@ use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
 use serde::{Deserialize, Serialize};
-use sheaf_job::features::facts::Seen;
-use sheaf_job::{Bounds, GroupFolds, Job, Split};
-use sheaf_learn::hash::{Folds, RandomSplit, time_id};
-use sheaf_learn::shard::{Frame, Segment};
-use sheaf_learn::statistics::strata::Cells;
+use sheaf_job::features::statistics::DistinctValueCounts;
+use sheaf_job::{GroupFolds, Job, SplitSpec, TimeSplitBounds};
+use sheaf_learn::hash::{RandomFolds, RandomSplit, time_id};
+use sheaf_learn::shard::{DataSplit, ShardRowLayout};
+use sheaf_learn::statistics::strata::StratificationBuckets;
 
-use crate::features::distinct::distinct_texts;
-use crate::features::{FitError, Type};
-use crate::queries;
+use crate::features::distinct::distinct_strings;
+use crate::features::{FeatureType, FitError};
+use crate::ranking_groups;
 
 /// The rule that assigns rows to data splits, with its seed resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,20 +68,20 @@ pub enum SplitRule {
         joined: bool,
         /// The cross-validation folds of the training rows.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        folds: Option<DrawnFolds>,
+        folds: Option<RandomFoldSpec>,
     },
     /// A split by time. Rows in the gap between two splits are excluded.
     Time {
         /// The prepared column.
         column: String,
         /// The time range of each split.
-        bounds: Bounds,
+        bounds: TimeSplitBounds,
     },
 }
 
 /// Random cross-validation folds for a split by column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DrawnFolds {
+pub struct RandomFoldSpec {
     seed: u64,
     count: u32,
     /// Rows with the same value in this column share a fold. If `None`, each row is assigned by its ID.
@@ -96,30 +96,30 @@ fn is_zero(folds: &u32) -> bool {
 }
 
 /// The split and fold of each row of a shard.
-pub(crate) struct Places {
+pub(crate) struct SplitAssignment {
     /// The split of each row.
-    pub segments: Vec<Segment>,
+    pub segments: Vec<DataSplit>,
     /// Whether each row is excluded from all splits. Empty if no row is.
-    pub left_out: Vec<bool>,
+    pub excluded: Vec<bool>,
     /// The fold of each row, which is meaningful only for training rows. Empty if there are no folds.
     pub folds: Vec<u32>,
     /// The number of folds.
-    of: u32,
+    fold_count: u32,
 }
 
 impl SplitRule {
     /// Returns the split rule of `job`.
-    pub fn of(job: &Job) -> SplitRule {
+    pub fn for_job(job: &Job) -> SplitRule {
         match &job.split {
             None if job.model.is_some() => SplitRule::Test,
             None => SplitRule::None,
-            Some(Split::Random { seed, folds, strata: Some(strata), .. }) => SplitRule::Strata {
+            Some(SplitSpec::Random { seed, folds, strata: Some(strata), .. }) => SplitRule::Strata {
                 seed: seed.unwrap_or(job.seed),
                 column: strata.column.as_ref().or(job.columns.target.as_ref()).cloned().unwrap_or_default(),
                 folds: folds.unwrap_or(0),
                 cuts: strata.cuts.clone(),
             },
-            Some(Split::Random { test, validation, seed, folds, groups, .. }) => {
+            Some(SplitSpec::Random { test, validation, seed, folds, groups, .. }) => {
                 let (seed, query) = (seed.unwrap_or(job.seed), job.fold_group().map(str::to_owned));
                 SplitRule::Random {
                     seed,
@@ -130,17 +130,18 @@ impl SplitRule {
                     groups: groups.clone(),
                 }
             }
-            Some(Split::Column { column, train, validation, test, folds, joined, groups }) => {
-                let value = |given: &Option<String>, segment: Segment| given.clone().unwrap_or_else(|| segment.name().into());
-                let values = [value(train, Segment::Train), value(validation, Segment::Validation), value(test, Segment::Test)];
+            Some(SplitSpec::Column { column, train, validation, test, folds, joined, groups }) => {
+                let value = |given: &Option<String>, segment: DataSplit| given.clone().unwrap_or_else(|| segment.name().into());
+                let values =
+                    [value(train, DataSplit::Train), value(validation, DataSplit::Validation), value(test, DataSplit::Test)];
                 let group = job.fold_group().map(str::to_owned);
-                let folds = folds.map(|count| DrawnFolds { seed: job.seed, count, group, groups: groups.clone() });
+                let folds = folds.map(|count| RandomFoldSpec { seed: job.seed, count, group, groups: groups.clone() });
                 SplitRule::Column { column: column.clone(), values, joined: *joined, folds }
             }
-            Some(Split::Time(split)) => {
+            Some(SplitSpec::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
                 // Until the time boundaries are computed, all rows are training rows.
-                let all = Bounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
+                let all = TimeSplitBounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
                 SplitRule::Time { column, bounds: split.bounds.unwrap_or(all) }
             }
         }
@@ -156,7 +157,7 @@ impl SplitRule {
 
     /// Returns the prepared column that the rule reads: the split, class or time column, or the query ID column that is
     /// hashed.
-    pub fn reads(&self) -> Option<&str> {
+    pub fn input_column(&self) -> Option<&str> {
         match self {
             SplitRule::Random { query: Some(column), .. }
             | SplitRule::Strata { column, .. }
@@ -167,18 +168,18 @@ impl SplitRule {
     }
 
     /// Returns the type that the input column is converted to, or `None` if it is read as is.
-    pub(crate) fn reads_as(&self) -> Option<Type> {
-        self.column().map(|_| Type::Text)
+    pub(crate) fn input_type(&self) -> Option<FeatureType> {
+        self.column().map(|_| FeatureType::Text)
     }
 
     /// Returns whether the rule reads row IDs.
     pub(crate) fn reads_row_ids(&self) -> bool {
         matches!(self, SplitRule::Random { query: None, .. } | SplitRule::Strata { .. })
-            || matches!(self, SplitRule::Column { folds: Some(DrawnFolds { group: None, .. }), .. })
+            || matches!(self, SplitRule::Column { folds: Some(RandomFoldSpec { group: None, .. }), .. })
     }
 
     /// Returns the group column that determines the folds, if it differs from [`Self::input_column`].
-    pub(crate) fn folds_by(&self) -> Option<&str> {
+    pub(crate) fn fold_column(&self) -> Option<&str> {
         match self {
             SplitRule::Column { folds: Some(folds), .. } => folds.group.as_deref(),
             _ => None,
@@ -186,72 +187,79 @@ impl SplitRule {
     }
 
     /// Adds the folds of a split by column to `assignment`. `groups` holds the values of [`Self::fold_column`].
-    pub(crate) fn with_folds(&self, places: Places, row_ids: &[u128], groups: Option<&ArrayRef>) -> Result<Places, FitError> {
-        let SplitRule::Column { folds: Some(drawn), .. } = self else { return Ok(places) };
-        let ids = groups.map(queries::ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
-        let fold = Folds::new(drawn.seed, "fold", drawn.count);
-        let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| fold.of(*id)).collect();
+    pub(crate) fn with_folds(
+        &self,
+        assignment: SplitAssignment,
+        row_ids: &[u128],
+        groups: Option<&ArrayRef>,
+    ) -> Result<SplitAssignment, FitError> {
+        let SplitRule::Column { folds: Some(spec), .. } = self else { return Ok(assignment) };
+        let ids = groups.map(ranking_groups::group_ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
+        let fold = RandomFolds::new(spec.seed, "fold", spec.count);
+        let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| fold.fold_of(*id)).collect();
         if let Some(groups) = groups {
-            apply_assignment(&drawn.groups, groups, &mut folds)?;
+            apply_assignment(&spec.groups, groups, &mut folds)?;
         }
-        Ok(Places { folds, of: drawn.count, ..places })
+        Ok(SplitAssignment { folds, fold_count: spec.count, ..assignment })
     }
 
     /// Assigns each of `rows` rows to a split and fold. `column` holds the values of [`Self::input_column`], if there
     /// is one.
-    pub(crate) fn places(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<Places, FitError> {
+    pub(crate) fn assign(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<SplitAssignment, FitError> {
         let segments = match (self, column) {
             (SplitRule::Random { seed, test, validation, query, folds, groups }, values) => {
                 let split = RandomSplit::new(*seed, *test, *validation);
-                let drawn = match (query, values) {
-                    (Some(_), Some(values)) => &queries::ids(values).map_err(|e| FitError::Data(e.to_string()))?,
+                let hashed_ids = match (query, values) {
+                    (Some(_), Some(values)) => &ranking_groups::group_ids(values).map_err(|e| FitError::Data(e.to_string()))?,
                     (Some(query), None) => return Err(FitError::Data(format!("split column `{query}` is missing"))),
                     (None, _) => row_ids,
                 };
-                let (fold, of) = (Folds::new(*seed, "fold", *folds), *folds);
-                let mut folds = if of == 0 { Vec::new() } else { drawn.iter().map(|id| fold.of(*id)).collect() };
+                let (fold, fold_count) = (RandomFolds::new(*seed, "fold", *folds), *folds);
+                let mut folds =
+                    if fold_count == 0 { Vec::new() } else { hashed_ids.iter().map(|id| fold.fold_of(*id)).collect() };
                 if let Some(values) = values {
                     apply_assignment(groups, values, &mut folds)?;
                 }
-                let segments = drawn.iter().map(|id| split.segment(*id)).collect();
-                return Ok(Places { segments, left_out: Vec::new(), folds, of });
+                let segments = hashed_ids.iter().map(|id| split.segment(*id)).collect();
+                return Ok(SplitAssignment { segments, excluded: Vec::new(), folds, fold_count });
             }
-            (SplitRule::Strata { cuts, .. }, _) if cuts.is_empty() => vec![Segment::Train; rows],
+            (SplitRule::Strata { cuts, .. }, _) if cuts.is_empty() => vec![DataSplit::Train; rows],
             (SplitRule::Strata { seed, column, folds, cuts }, Some(classes)) => {
-                return by_class(column, (Cells::new(*seed), *folds, cuts), classes, row_ids);
+                return assign_stratified(column, (StratificationBuckets::new(*seed), *folds, cuts), classes, row_ids);
             }
-            (SplitRule::Time { column, bounds }, Some(times)) => return by_time(column, *bounds, times),
+            (SplitRule::Time { column, bounds }, Some(times)) => return assign_by_time(column, *bounds, times),
             (SplitRule::Column { column, values, joined, .. }, Some(text)) => {
-                let place = |segment| if *joined && segment == Segment::Validation { Segment::Train } else { segment };
-                by_text(column, values, text)?.into_iter().map(place).collect()
+                let merge_validation =
+                    |segment| if *joined && segment == DataSplit::Validation { DataSplit::Train } else { segment };
+                assign_by_value(column, values, text)?.into_iter().map(merge_validation).collect()
             }
-            (SplitRule::Test, _) => vec![Segment::Test; rows],
-            _ => vec![Segment::Train; rows],
+            (SplitRule::Test, _) => vec![DataSplit::Test; rows],
+            _ => vec![DataSplit::Train; rows],
         };
-        Ok(Places { segments, left_out: Vec::new(), folds: Vec::new(), of: 0 })
+        Ok(SplitAssignment { segments, excluded: Vec::new(), folds: Vec::new(), fold_count: 0 })
     }
 
     /// For a split by time, returns row IDs that encode each row's timestamp.
     pub(crate) fn time_ids(&self, column: Option<&ArrayRef>) -> Result<Option<Vec<u128>>, FitError> {
         let (SplitRule::Time { column, .. }, Some(times)) = (self, column) else { return Ok(None) };
-        Ok(Some(instants(column, times)?.values().iter().map(|time| time_id(*time)).collect()))
+        Ok(Some(to_timestamps(column, times)?.values().iter().map(|time| time_id(*time)).collect()))
     }
 
     /// Checks that the split column has only the expected values, given its value counts over all rows.
-    pub(crate) fn judge(&self, seen: &Seen) -> Result<(), FitError> {
+    pub(crate) fn validate_values(&self, seen: &DistinctValueCounts) -> Result<(), FitError> {
         let SplitRule::Column { column, values, .. } = self else { return Ok(()) };
         if seen.nulls > 0 {
-            return Err(unknown(column, values, "null", seen.nulls, seen.rows));
+            return Err(invalid_value_error(column, values, "null", seen.nulls, seen.rows));
         }
         match seen.values.iter().find(|(v, _)| !values.contains(v)) {
             None => Ok(()),
-            Some((value, rows)) => Err(unknown(column, values, &format!("`{value}`"), *rows, seen.rows)),
+            Some((value, rows)) => Err(invalid_value_error(column, values, &format!("`{value}`"), *rows, seen.rows)),
         }
     }
 }
 
 /// Converts a time column to nanoseconds since the Unix epoch, rejecting nulls.
-fn instants(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondArray, FitError> {
+fn to_timestamps(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondArray, FitError> {
     let cast = cast(times, &DataType::Timestamp(TimeUnit::Nanosecond, None));
     let times = cast.map_err(|source| FitError::Arrow { what: format!("read times of `{column}`"), source })?;
     if times.null_count() > 0 {
@@ -260,127 +268,131 @@ fn instants(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondArray, 
     Ok(times.as_primitive().clone())
 }
 
-fn by_time(column: &str, bounds: Bounds, times: &ArrayRef) -> Result<Places, FitError> {
-    let times = instants(column, times)?;
+fn assign_by_time(column: &str, bounds: TimeSplitBounds, times: &ArrayRef) -> Result<SplitAssignment, FitError> {
+    let times = to_timestamps(column, times)?;
     let within = |[from, to]: [i64; 2], time: i64| from <= time && time < to;
     let segment = |time: &i64| match *time {
-        time if time < bounds.train => Some(Segment::Train),
-        time if within(bounds.validation, time) => Some(Segment::Validation),
-        time if within(bounds.test, time) => Some(Segment::Test),
+        time if time < bounds.train => Some(DataSplit::Train),
+        time if within(bounds.validation, time) => Some(DataSplit::Validation),
+        time if within(bounds.test, time) => Some(DataSplit::Test),
         _ => None,
     };
-    let found: Vec<Option<Segment>> = times.values().iter().map(segment).collect();
+    let found: Vec<Option<DataSplit>> = times.values().iter().map(segment).collect();
     let left_out = if found.iter().all(Option::is_some) { Vec::new() } else { found.iter().map(Option::is_none).collect() };
-    let segments = found.into_iter().map(|segment| segment.unwrap_or(Segment::Train)).collect();
-    Ok(Places { segments, left_out, folds: Vec::new(), of: 0 })
+    let segments = found.into_iter().map(|segment| segment.unwrap_or(DataSplit::Train)).collect();
+    Ok(SplitAssignment { segments, excluded: left_out, folds: Vec::new(), fold_count: 0 })
 }
 
-fn by_class(
+fn assign_stratified(
     column: &str,
-    (draw, of, cuts): (Cells, u32, &[(String, Vec<u32>)]),
+    (cells, fold_count, cuts): (StratificationBuckets, u32, &[(String, Vec<u32>)]),
     classes: &ArrayRef,
     row_ids: &[u128],
-) -> Result<Places, FitError> {
-    let ty = Type::of(classes.data_type()).unwrap_or(Type::Text);
-    let (codes, values) = distinct_texts(classes, ty)?;
-    let known = |value: &[u8]| cuts.iter().find(|(class, _)| class.as_bytes() == value).map(|(_, cuts)| cuts);
-    let cuts: Vec<Option<&Vec<u32>>> = values.iter().map(|value| known(value)).collect();
-    let place = |(code, id): (&u32, &u128)| -> Result<(Segment, u32), FitError> {
+) -> Result<SplitAssignment, FitError> {
+    let ty = FeatureType::from_arrow(classes.data_type()).unwrap_or(FeatureType::Text);
+    let (codes, values) = distinct_strings(classes, ty)?;
+    let cuts_of = |value: &[u8]| cuts.iter().find(|(class, _)| class.as_bytes() == value).map(|(_, cuts)| cuts);
+    let cuts: Vec<Option<&Vec<u32>>> = values.iter().map(|value| cuts_of(value)).collect();
+    let assign_row = |(code, id): (&u32, &u128)| -> Result<(DataSplit, u32), FitError> {
         let cuts = cuts.get(*code as usize).copied().flatten();
         let cuts = cuts.ok_or_else(|| {
-            FitError::Data(format!("split column `{column}` has a class that was not present when the stratified split was computed"))
+            FitError::Data(format!(
+                "split column `{column}` has a class that was not present when the stratified split was computed"
+            ))
         })?;
-        let cell = draw.of(*id);
+        let cell = cells.bucket_of(*id);
         let before = |cuts: &[u32]| cuts.iter().filter(|end| **end <= cell).count();
         Ok(match before(&cuts[..cuts.len().min(2)]) {
-            0 => (Segment::Test, 0),
-            1 => (Segment::Validation, 0),
-            _ => (Segment::Train, before(&cuts[2..]) as u32),
+            0 => (DataSplit::Test, 0),
+            1 => (DataSplit::Validation, 0),
+            _ => (DataSplit::Train, before(&cuts[2..]) as u32),
         })
     };
-    let placed = codes.iter().zip(row_ids).map(place).collect::<Result<Vec<_>, _>>()?;
+    let placed = codes.iter().zip(row_ids).map(assign_row).collect::<Result<Vec<_>, _>>()?;
     let (segments, folds) = placed.into_iter().unzip();
-    Ok(Places { segments, left_out: Vec::new(), folds: if of == 0 { Vec::new() } else { folds }, of })
+    Ok(SplitAssignment { segments, excluded: Vec::new(), folds: if fold_count == 0 { Vec::new() } else { folds }, fold_count })
 }
 
-fn by_text(column: &str, values: &[String; 3], text: &ArrayRef) -> Result<Vec<Segment>, FitError> {
+fn assign_by_value(column: &str, values: &[String; 3], text: &ArrayRef) -> Result<Vec<DataSplit>, FitError> {
     let text = text.as_string::<i32>();
-    let known = |v: &str| Segment::ALL.into_iter().zip(values).find(|(_, name)| *name == v).map(|(s, _)| s);
-    let segments: Option<Vec<Segment>> = text.iter().map(|v| known(v?)).collect();
+    let split_of = |v: &str| DataSplit::ALL.into_iter().zip(values).find(|(_, name)| *name == v).map(|(s, _)| s);
+    let segments: Option<Vec<DataSplit>> = text.iter().map(|v| split_of(v?)).collect();
     segments.ok_or_else(|| {
-        let strange = text.iter().find(|v| v.is_none_or(|v| known(v).is_none())).flatten();
-        let rows = text.iter().filter(|v| *v == strange).count() as u64;
-        let shown = strange.map_or("null".to_string(), |v| format!("`{v}`"));
-        unknown(column, values, &shown, rows, text.len() as u64)
+        let invalid = text.iter().find(|v| v.is_none_or(|v| split_of(v).is_none())).flatten();
+        let rows = text.iter().filter(|v| *v == invalid).count() as u64;
+        let shown = invalid.map_or("null".to_string(), |v| format!("`{v}`"));
+        invalid_value_error(column, values, &shown, rows, text.len() as u64)
     })
 }
 
-fn unknown(column: &str, values: &[String; 3], value: &str, rows: u64, of: u64) -> FitError {
+fn invalid_value_error(column: &str, values: &[String; 3], value: &str, rows: u64, total: u64) -> FitError {
     let [train, validation, test] = values;
     FitError::Data(format!(
-        "split column `{column}` is {value} in {rows} of {of} rows; it must be `{train}`, `{validation}` or `{test}` (rename them under `split`)"
+        "split column `{column}` is {value} in {rows} of {total} rows; it must be `{train}`, `{validation}` or `{test}` \
+         (rename them under `split`)"
     ))
 }
 
 /// The permutation that groups a shard's rows by split and fold for encoding.
-pub(crate) struct Grouped {
+pub(crate) struct SplitPermutation {
     /// The original index of each row in the new order, or `None` if the order is unchanged.
     pub order: Option<Vec<u32>>,
     /// The sizes of the splits and folds in the new order.
-    pub frame: Frame,
+    pub frame: ShardRowLayout,
 }
 
-/// Groups rows by split and fold with a stable sort, in the layout that [`Frame`] describes.
-pub(crate) fn group(places: &Places) -> Grouped {
-    let segments = &places.segments;
-    if places.of > 0 {
-        return by_fold(places);
+/// Groups rows by split and fold with a stable sort, in the layout that [`ShardRowLayout`] describes.
+pub(crate) fn group_by_split(assignment: &SplitAssignment) -> SplitPermutation {
+    let segments = &assignment.segments;
+    if assignment.fold_count > 0 {
+        return group_by_fold(assignment);
     }
-    let stays = |row: usize| !places.left_out.get(row).copied().unwrap_or(false);
-    let count = |segment| segments.iter().enumerate().filter(|(row, s)| **s == segment && stays(*row)).count();
-    let frame = Frame { segments: Segment::ALL.map(count), folds: Vec::new() };
-    if segments.is_sorted() && places.left_out.is_empty() {
-        return Grouped { order: None, frame };
+    let is_included = |row: usize| !assignment.excluded.get(row).copied().unwrap_or(false);
+    let count = |segment| segments.iter().enumerate().filter(|(row, s)| **s == segment && is_included(*row)).count();
+    let frame = ShardRowLayout { split_rows: DataSplit::ALL.map(count), folds: Vec::new() };
+    if segments.is_sorted() && assignment.excluded.is_empty() {
+        return SplitPermutation { order: None, frame };
     }
-    let [train, validation, _] = frame.segments;
+    let [train, validation, _] = frame.split_rows;
     let mut next = [0, train, train + validation];
-    let mut order = vec![0; frame.stored()];
-    for (row, segment) in segments.iter().enumerate().filter(|(row, _)| stays(*row)) {
+    let mut order = vec![0; frame.stored_rows()];
+    for (row, segment) in segments.iter().enumerate().filter(|(row, _)| is_included(*row)) {
         order[next[*segment as usize]] = row as u32;
         next[*segment as usize] += 1;
     }
-    Grouped { order: Some(order), frame }
+    SplitPermutation { order: Some(order), frame }
 }
 
-fn by_fold(places: &Places) -> Grouped {
-    let mut folds = vec![Vec::new(); places.of as usize];
+fn group_by_fold(assignment: &SplitAssignment) -> SplitPermutation {
+    let mut folds = vec![Vec::new(); assignment.fold_count as usize];
     let mut others = [Vec::new(), Vec::new()];
-    for (row, (segment, fold)) in (0..).zip(places.segments.iter().zip(&places.folds)) {
+    for (row, (segment, fold)) in (0..).zip(assignment.segments.iter().zip(&assignment.folds)) {
         match segment {
-            Segment::Train => folds[*fold as usize].push(row),
-            Segment::Validation => others[0].push(row),
-            Segment::Test => others[1].push(row),
+            DataSplit::Train => folds[*fold as usize].push(row),
+            DataSplit::Validation => others[0].push(row),
+            DataSplit::Test => others[1].push(row),
         }
     }
     let [validation, test] = &others;
     let once = folds.concat();
-    let frame = Frame { segments: [once.len(), validation.len(), test.len()], folds: folds.iter().map(Vec::len).collect() };
+    let frame =
+        ShardRowLayout { split_rows: [once.len(), validation.len(), test.len()], folds: folds.iter().map(Vec::len).collect() };
     // Store all folds but the last a second time, so that the training rows for any held-out fold are contiguous.
     folds.pop();
-    Grouped { order: Some([once, folds.concat(), others.concat()].concat()), frame }
+    SplitPermutation { order: Some([once, folds.concat(), others.concat()].concat()), frame }
 }
 
-impl Grouped {
+impl SplitPermutation {
     /// Returns the identity permutation, which ignores the splits.
-    pub(crate) fn nothing(places: &Places) -> Self {
-        Self { order: None, frame: Frame { segments: [places.segments.len(), 0, 0], folds: Vec::new() } }
+    pub(crate) fn identity(places: &SplitAssignment) -> Self {
+        Self { order: None, frame: ShardRowLayout { split_rows: [places.segments.len(), 0, 0], folds: Vec::new() } }
     }
 
     /// Returns `value(row)` for every row, in the new order.
-    pub(crate) fn pick<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
+    pub(crate) fn gather<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
         let Some(order) = &self.order else { return (0..rows).map(value).collect() };
         // Copy the repeated folds instead of computing them again.
-        let (train, mut out) = (self.frame.segments[0], Vec::with_capacity(order.len()));
+        let (train, mut out) = (self.frame.split_rows[0], Vec::with_capacity(order.len()));
         out.extend(order[..train].iter().map(|row| value(*row as usize)));
         out.extend_from_within(..self.frame.folds.last().map_or(0, |last| train - last));
         out.extend(order[out.len()..].iter().map(|row| value(*row as usize)));
@@ -419,7 +431,7 @@ fn apply_assignment(assigned: &GroupFolds, groups: &ArrayRef, folds: &mut [u32])
         let at = assigned.binary_search_by(|(known, _)| known.as_deref().map(str::as_bytes).cmp(&value));
         at.ok().map(|at| assigned[at].1)
     };
-    let (codes, values) = distinct_texts(groups, Type::of(groups.data_type()).unwrap_or(Type::Text))?;
+    let (codes, values) = distinct_strings(groups, FeatureType::from_arrow(groups.data_type()).unwrap_or(FeatureType::Text))?;
     let (by_code, of_null): (Vec<Option<u32>>, _) = (values.iter().map(|value| fold_of(Some(&**value))).collect(), fold_of(None));
     for (fold, code) in folds.iter_mut().zip(codes) {
         *fold = by_code.get(code as usize).copied().unwrap_or(of_null).unwrap_or(*fold);
@@ -434,80 +446,81 @@ mod tests {
     use arrow::array::StringArray;
     use std::sync::Arc;
 
-    fn places(segments: &[Segment]) -> Places {
-        Places { segments: segments.to_vec(), left_out: Vec::new(), folds: Vec::new(), of: 0 }
+    fn places(segments: &[DataSplit]) -> SplitAssignment {
+        SplitAssignment { segments: segments.to_vec(), excluded: Vec::new(), folds: Vec::new(), fold_count: 0 }
     }
 
     #[test]
-    fn times_say_the_segment_and_rows_between_two_are_left_out() {
-        use Segment::{Test, Train, Validation};
-        let bounds = Bounds { train: 10, validation: [12, 20], test: [21, 30] };
+    fn time_split_excludes_rows_in_gaps() {
+        use DataSplit::{Test, Train, Validation};
+        let bounds = TimeSplitBounds { train: 10, validation: [12, 20], test: [21, 30] };
         let rule = SplitRule::Time { column: "at".into(), bounds };
         let times: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![25, 9, 10, 12, 19, 20, 21, 3, 30]));
-        let places = rule.places(9, &[], Some(&times)).unwrap();
+        let places = rule.assign(9, &[], Some(&times)).unwrap();
         assert_eq!([places.segments[0], places.segments[1], places.segments[3]], [Test, Train, Validation]);
-        let grouped = group(&places);
-        assert_eq!(grouped.frame.segments, [2, 2, 2]);
+        let grouped = group_by_split(&places);
+        assert_eq!(grouped.frame.split_rows, [2, 2, 2]);
         assert_eq!(grouped.apply((0..9).collect()), [1, 7, 3, 4, 0, 6]);
         let nulls: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![Some(1), None]));
-        assert_eq!(rule.places(2, &[], Some(&nulls)).err().unwrap().to_string(), "split column `at` is null in 1 of 2 rows");
+        assert_eq!(rule.assign(2, &[], Some(&nulls)).err().unwrap().to_string(), "split column `at` is null in 1 of 2 rows");
     }
 
     #[test]
     fn grouping_is_stable() {
-        use Segment::{Test, Train, Validation};
-        let grouped = group(&places(&[Test, Train, Validation, Train, Test]));
-        assert_eq!(grouped.frame.segments, [2, 1, 2]);
+        use DataSplit::{Test, Train, Validation};
+        let grouped = group_by_split(&places(&[Test, Train, Validation, Train, Test]));
+        assert_eq!(grouped.frame.split_rows, [2, 1, 2]);
         assert_eq!(grouped.apply(vec![0, 1, 2, 3, 4]), [1, 3, 2, 0, 4]);
         let (offsets, entries) = grouped.apply_sparse(&[0, 1, 1, 2, 4, 4], &[(7, 1.0), (8, 1.0), (1, 1.0), (2, 1.0)]);
         assert_eq!(offsets, [0, 0, 2, 3, 4, 4]);
         assert_eq!(entries, [(1, 1.0), (2, 1.0), (8, 1.0), (7, 1.0)]);
-        assert_eq!(group(&places(&[Train, Train])).order, None);
+        assert_eq!(group_by_split(&places(&[Train, Train])).order, None);
     }
 
     #[test]
-    fn folds_stand_one_behind_the_other_and_all_but_the_last_again() {
-        use Segment::{Test, Train, Validation};
+    fn folds_are_contiguous_and_all_but_the_last_repeat() {
+        use DataSplit::{Test, Train, Validation};
         let segments = vec![Train, Test, Train, Train, Validation, Train];
-        let grouped = group(&Places { segments, left_out: Vec::new(), folds: vec![1, 0, 0, 2, 1, 0], of: 3 });
+        let grouped =
+            group_by_split(&SplitAssignment { segments, excluded: Vec::new(), folds: vec![1, 0, 0, 2, 1, 0], fold_count: 3 });
         assert_eq!(grouped.order, Some(vec![2, 5, 0, 3, 2, 5, 0, 4, 1]));
-        assert_eq!(grouped.frame, Frame { segments: [4, 1, 1], folds: vec![2, 1, 1] });
-        assert_eq!(grouped.frame.stored(), 9);
-        assert_eq!(Some(grouped.pick(6, |row| row as u32)), grouped.order);
+        assert_eq!(grouped.frame, ShardRowLayout { split_rows: [4, 1, 1], folds: vec![2, 1, 1] });
+        assert_eq!(grouped.frame.stored_rows(), 9);
+        assert_eq!(Some(grouped.gather(6, |row| row as u32)), grouped.order);
     }
 
     #[test]
-    fn folds_are_of_one_size_and_keep_groups_whole() {
+    fn folds_are_balanced_and_keep_groups_together() {
         let rule =
             SplitRule::Random { seed: 3, test: 0.2, validation: 0.0, query: Some("q".into()), folds: 5, groups: Vec::new() };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..40_000).map(|i| i / 4)));
-        let places = rule.places(40_000, &[], Some(&column)).unwrap();
+        let places = rule.assign(40_000, &[], Some(&column)).unwrap();
         assert!(places.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
-        let frame = group(&places).frame;
+        let frame = group_by_split(&places).frame;
         // 8,000 training groups give 1,600 per fold, within five standard deviations.
         assert!(frame.folds.iter().all(|rows| rows.abs_diff(6_400) < 4 * 180), "{frame:?}");
     }
 
     #[test]
-    fn rows_of_a_query_are_drawn_together() {
+    fn rows_of_a_query_share_a_split() {
         let rule =
             SplitRule::Random { seed: 3, test: 0.5, validation: 0.0, query: Some("q".into()), folds: 0, groups: Vec::new() };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..4000).map(|i| i / 4)));
-        let segments = rule.places(4000, &[], Some(&column)).unwrap().segments;
+        let segments = rule.assign(4000, &[], Some(&column)).unwrap().segments;
         assert!(segments.chunks(4).all(|query| query.iter().all(|s| *s == query[0])));
-        let test = segments.iter().filter(|s| **s == Segment::Test).count();
+        let test = segments.iter().filter(|s| **s == DataSplit::Test).count();
         assert!((1800..2200).contains(&test), "{test}");
-        assert!(!rule.reads_row_ids() && rule.reads() == Some("q") && rule.column().is_none());
+        assert!(!rule.reads_row_ids() && rule.input_column() == Some("q") && rule.column().is_none());
     }
 
     #[test]
-    fn an_unknown_value_is_named() {
-        let values = Segment::ALL.map(|s| s.name().to_string());
+    fn error_names_an_unknown_split_value() {
+        let values = DataSplit::ALL.map(|s| s.name().to_string());
         let rule = SplitRule::Column { column: "part".into(), values, joined: false, folds: None };
         let text: ArrayRef = Arc::new(StringArray::from(vec!["train", "holdout", "holdout", "test"]));
-        let error = rule.places(4, &[], Some(&text)).err().unwrap().to_string();
+        let error = rule.assign(4, &[], Some(&text)).err().unwrap().to_string();
         assert!(error.starts_with("split column `part` is `holdout` in 2 of 4 rows"), "{error}");
         let text: ArrayRef = Arc::new(StringArray::from(vec!["test", "train"]));
-        assert_eq!(rule.places(2, &[], Some(&text)).unwrap().segments, [Segment::Test, Segment::Train]);
+        assert_eq!(rule.assign(2, &[], Some(&text)).unwrap().segments, [DataSplit::Test, DataSplit::Train]);
     }
 }

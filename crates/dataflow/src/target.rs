@@ -7,21 +7,21 @@ use std::collections::HashMap;
 use arrow::array::ArrayRef;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_job::features::facts::Seen;
-use sheaf_job::features::frame::Frame;
-use sheaf_job::{Job, JobError, Train};
-use sheaf_learn::model::Task;
+use sheaf_job::features::frame::FeatureSchema;
+use sheaf_job::features::statistics::DistinctValueCounts;
+use sheaf_job::{Job, JobError, TrainSpec};
+use sheaf_learn::model::PredictionTask;
 use sheaf_learn::registry::{self, ALGORITHMS};
 use sheaf_learn::target_transform::TargetTransform;
 
-use crate::features::kinds::numbers;
-use crate::features::render::{each_text, float};
-use crate::features::{FitError, Type};
+use crate::features::canonical_string::{canonical_float, for_each_string};
+use crate::features::column_types::to_f64;
+use crate::features::{FeatureType, FitError};
 
 /// Maximum number of classes in a target.
-pub const MOST_CLASSES: u64 = 1_000;
+pub const MAX_CLASSES: u64 = 1_000;
 /// Maximum number of classes listed in a message.
-const NAMED: usize = 5;
+const MAX_LISTED_CLASSES: usize = 5;
 
 /// The target column and its numeric encoding.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct TargetSpec {
     /// The prepared column.
     pub column: String,
     /// The column's type.
-    pub data_type: Type,
+    pub data_type: FeatureType,
     /// The encoding of the values.
     pub kind: TargetKind,
 }
@@ -68,15 +68,19 @@ impl TargetSpec {
     /// error.
     pub(crate) fn read(&self, array: &ArrayRef) -> Result<Vec<f64>, FitError> {
         let out = match &self.kind {
-            TargetKind::Number => numbers(array, self.data_type),
+            TargetKind::Number => to_f64(array, self.data_type),
             TargetKind::Binary { negative, positive } => self.classify(
                 array,
                 |text| (text == positive).then_some(1.0).or_else(|| (text == negative).then_some(0.0)),
                 || format!("neither `{negative}` nor `{positive}`"),
             )?,
             TargetKind::Multiclass { values } => {
-                let places: HashMap<&str, f64> = values.iter().enumerate().map(|(i, v)| (v.as_str(), i as f64)).collect();
-                self.classify(array, |text| places.get(text).copied(), || format!("not one of the model's classes: {}", some_of(values)))?
+                let indices: HashMap<&str, f64> = values.iter().enumerate().map(|(i, v)| (v.as_str(), i as f64)).collect();
+                self.classify(
+                    array,
+                    |text| indices.get(text).copied(),
+                    || format!("not one of the model's classes: {}", abbreviate_values(values)),
+                )?
             }
         };
         match out.iter().filter(|v| v.is_nan()).count() {
@@ -94,7 +98,7 @@ impl TargetSpec {
     ) -> Result<Vec<f64>, FitError> {
         let mut out = Vec::with_capacity(array.len());
         let mut unknown = None;
-        each_text(array, self.data_type, |_, text| {
+        for_each_string(array, self.data_type, |_, text| {
             let class = text.as_deref().map_or(Some(f64::NAN), &class_of);
             if class.is_none() && unknown.is_none() {
                 unknown = text;
@@ -109,56 +113,60 @@ impl TargetSpec {
 }
 
 /// Formats the first few values, followed by the number of remaining ones.
-fn some_of(values: &[String]) -> String {
-    let shown = values.iter().take(NAMED).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ");
-    if values.len() > NAMED { format!("{shown} and {} more", values.len() - NAMED) } else { shown }
+fn abbreviate_values(values: &[String]) -> String {
+    let shown = values.iter().take(MAX_LISTED_CLASSES).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ");
+    if values.len() > MAX_LISTED_CLASSES { format!("{shown} and {} more", values.len() - MAX_LISTED_CLASSES) } else { shown }
 }
 
 /// Returns the task of the model that `train` produces.
-fn task(train: &Train) -> Option<Task> {
+fn task(train: &TrainSpec) -> Option<PredictionTask> {
     registry::task(&train.algorithm, &train.params)
 }
 
 /// Returns whether `train` is multiclass classification.
-pub(crate) fn is_multiclass(train: &Train) -> bool {
-    task(train) == Some(Task::Multiclass)
+pub(crate) fn is_multiclass(train: &TrainSpec) -> bool {
+    task(train) == Some(PredictionTask::Multiclass)
 }
 
 /// Returns whether `train` is binary or multiclass classification.
-pub(crate) fn is_classifier(train: &Train) -> bool {
-    matches!(task(train), Some(Task::Binary | Task::Multiclass))
+pub(crate) fn is_classifier(train: &TrainSpec) -> bool {
+    matches!(task(train), Some(PredictionTask::Binary | PredictionTask::Multiclass))
 }
 
 /// Returns whether the target holds class labels, or `None` if no target is used for training or evaluation.
-pub(crate) fn kind_of(job: &Job) -> Option<bool> {
+pub(crate) fn has_class_labels(job: &Job) -> Option<bool> {
     let train = job.train.as_ref()?;
     match task(train)? {
-        Task::Anomaly => job.columns.target.as_ref().map(|_| true),
-        task if !task.facts().learns_target => None,
+        PredictionTask::Anomaly => job.columns.target.as_ref().map(|_| true),
+        task if !task.info().is_supervised => None,
         _ => Some(is_classifier(train)),
     }
 }
 
 /// Returns whether `train` is unsupervised.
-pub(crate) fn is_free(train: &Train) -> bool {
-    task(train).is_some_and(|task| !task.facts().learns_target)
+pub(crate) fn is_unsupervised(train: &TrainSpec) -> bool {
+    task(train).is_some_and(|task| !task.info().is_supervised)
 }
 
 /// Rejects the weight and offset roles where an unsupervised learner cannot use them.
-fn refuse_roles(job: &Job, train: &Train, errors: &mut Vec<JobError>) {
-    let weight = job.columns.weight.as_ref().filter(|_| task(train) == Some(Task::Anomaly));
+fn reject_supervised_roles(job: &Job, train: &TrainSpec, errors: &mut Vec<JobError>) {
+    let weight = job.columns.weight.as_ref().filter(|_| task(train) == Some(PredictionTask::Anomaly));
     let offset = job.columns.offset.as_ref();
     let roles = [("weight", weight, "samples all rows uniformly"), ("offset", offset, "has no linear predictor")];
     for (role, _, why) in roles.into_iter().filter(|(_, column, _)| column.is_some()) {
         let error = JobError::at(format!("columns.{role}"), format!("{} {why}, so it takes no {role}", train.algorithm));
-        errors.push(error.hint(format!("remove `columns.{role}`, and list the column in `columns.ignore` to exclude it from the features")));
+        errors.push(
+            error.hint(format!(
+                "remove `columns.{role}`, and list the column in `columns.ignore` to exclude it from the features"
+            )),
+        );
     }
 }
 
 /// Returns an error if the job has a target transform but trains no regression model.
 fn check_transform(job: &Job) -> Option<JobError> {
     let name = job.columns.target_transform?.name();
-    let task = task(job.train.as_ref()?).filter(|task| *task != Task::Regression)?;
+    let task = task(job.train.as_ref()?).filter(|task| *task != PredictionTask::Regression)?;
     let message = format!("the target transform `{name}` needs a regression, but the task is {}", task.name());
     Some(JobError::at("columns.target_transform", message).hint("remove `target_transform`, or train a regression model"))
 }
@@ -174,14 +182,15 @@ pub(crate) fn transform_value(column: &str, transform: TargetTransform, value: f
     }
     let other = if value == 0.0 { "use `log1p`, or " } else { "" };
     Err(FitError::Data(format!(
-        "target `{column}` has the value {value}, but `target_transform: {}` needs values that are {}; {other}remove these rows in `prepare`",
+        "target `{column}` has the value {value}, but `target_transform: {}` needs values that are {}; {other}remove \
+         these rows in `prepare`",
         transform.name(),
         transform.domain(),
     )))
 }
 
 /// Checks the target's role against the algorithm, before any row is read.
-pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
+pub(crate) fn validate(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobError>) {
     let path = "columns.target";
     errors.extend(check_transform(job));
     let Some(train) = &job.train else { return };
@@ -189,23 +198,23 @@ pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
         errors.push(JobError::at("train.algorithm", error.to_string()));
         return;
     }
-    let free = is_free(train);
-    if free {
-        refuse_roles(job, train, errors);
+    let unsupervised = is_unsupervised(train);
+    if unsupervised {
+        reject_supervised_roles(job, train, errors);
     }
     let Some(name) = &job.columns.target else {
-        if free {
+        if unsupervised {
             return;
         }
         let error = JobError::at(path, format!("{} needs a target", train.algorithm));
         errors.push(error.hint("name the column to predict"));
         return;
     };
-    if task(train) == Some(Task::Cluster) {
+    if task(train) == Some(PredictionTask::Cluster) {
         return;
     }
-    let classifier = free || is_classifier(train);
-    let ranks = registry::task(&train.algorithm, &train.params) == Some(Task::Ranking);
+    let classifier = unsupervised || is_classifier(train);
+    let ranks = registry::task(&train.algorithm, &train.params) == Some(PredictionTask::Ranking);
     if ranks && job.columns.query.is_none() {
         let error =
             JobError::at("columns.query", format!("{} ranks rows within queries and needs a query ID column", train.algorithm));
@@ -214,18 +223,20 @@ pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     if job.columns.positive.is_some() && (!classifier || is_multiclass(train)) {
         let (what, hint) = match classifier {
             true => ("a multiclass target here, which has no positive class", "remove it, or use `task: binary`"),
-            false => {
-                ("a numeric target here, which has no positive class", "remove it, or use a classification algorithm or objective")
-            }
+            false => (
+                "a numeric target here, which has no positive class",
+                "remove it, or use a classification algorithm or objective",
+            ),
         };
         errors.push(JobError::at("columns.positive", format!("{} learns {what}", train.algorithm)).hint(hint));
     }
     if job.columns.offset.is_some() && is_multiclass(train) {
-        let error = JobError::at("columns.offset", format!("{} does not support an offset for multiclass targets", train.algorithm));
+        let error =
+            JobError::at("columns.offset", format!("{} does not support an offset for multiclass targets", train.algorithm));
         errors.push(error.hint("remove it"));
     }
     let Some(col) = frame.get(name) else { return };
-    let fits = |ty: Type| ty.is_numeric_feature() || (classifier && ty == Type::Text);
+    let fits = |ty: FeatureType| ty.is_numeric_feature() || (classifier && ty == FeatureType::Text);
     if !col.ty().is_some_and(fits) {
         let takes = if classifier { "text, bool or numeric" } else { "numeric" };
         let message = format!("column `{name}` is {}; the target of {} must be {takes}", col.kind.name(), train.algorithm);
@@ -234,37 +245,49 @@ pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
 }
 
 /// The hint for a target with more than `MAX_CLASSES` classes.
-pub(crate) const TOO_MANY: &str = "a target has at most so many classes; group rare ones in `prepare`, or learn numbers: another `task`, `objective` or algorithm";
+pub(crate) const TOO_MANY_CLASSES_HINT: &str = "that is the maximum number of classes; group rare classes in `prepare`, or choose a regression `task`, `objective` \
+     or algorithm";
 
 /// Determines the target's classes from its value counts over all rows. There must be exactly two, or at least two if
 /// `multiclass` is set.
-pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: bool) -> Result<TargetKind, FitError> {
+pub(crate) fn classes(
+    ty: FeatureType,
+    seen: &DistinctValueCounts,
+    positive: Option<&Value>,
+    multiclass: bool,
+) -> Result<TargetKind, FitError> {
     let name = &seen.name;
     if seen.nulls > 0 {
         return Err(null_error(name, seen.nulls, seen.rows));
     }
     let values: Vec<&str> = seen.values.iter().map(|(v, _)| v.as_str()).collect();
     if let [only] = values[..] {
-        let message = format!("target `{name}` has the single class `{only}` in all {} rows; training needs at least two classes", seen.rows);
+        let message = format!(
+            "target `{name}` has the single class `{only}` in all {} rows; training needs at least two classes",
+            seen.rows
+        );
         return Err(FitError::Data(message));
     }
-    if many {
-        return in_order(ty, name, &values).map(|values| TargetKind::Multiclass { values });
+    if multiclass {
+        return sort_classes(ty, name, &values).map(|values| TargetKind::Multiclass { values });
     }
     let [first, second] = values[..] else {
-        let learners = ALGORITHMS.iter().filter(|e| e.tasks.contains(&Task::Multiclass)).map(|e| e.name);
+        let learners = ALGORITHMS.iter().filter(|e| e.tasks.contains(&PredictionTask::Multiclass)).map(|e| e.name);
         let learners = learners.collect::<Vec<_>>().join(", ");
         let advice = format!("set `task: multiclass` (supported by {learners}), or make it binary in `prepare`");
-        return Err(FitError::Data(format!("target `{name}` has {} values, but binary classification needs two; {advice}", values.len())));
+        return Err(FitError::Data(format!(
+            "target `{name}` has {} values, but binary classification needs two; {advice}",
+            values.len()
+        )));
     };
     let binary = |negative: &str, positive: &str| TargetKind::Binary { negative: negative.into(), positive: positive.into() };
-    match positive.map(text_of) {
+    match positive.map(canonical_string) {
         Some(p) if p == first => Ok(binary(second, first)),
         Some(p) if p == second => Ok(binary(first, second)),
         Some(p) => Err(JobError::at("columns.positive", format!("target `{name}` has no value `{p}`"))
             .hint(format!("its values are `{first}` and `{second}`"))
             .into()),
-        None if ty == Type::Bool || (ty.is_number() && (first, second) == ("0", "1")) => Ok(binary(first, second)),
+        None if ty == FeatureType::Bool || (ty.is_number() && (first, second) == ("0", "1")) => Ok(binary(first, second)),
         None => Err(JobError::at("columns.positive", format!("target `{name}` has the values `{first}` and `{second}`"))
             .hint(format!("specify the positive class, for example positive: {second}"))
             .into()),
@@ -272,28 +295,29 @@ pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: boo
 }
 
 /// Sorts the classes into index order, which depends only on their values.
-fn in_order(ty: Type, name: &str, values: &[&str]) -> Result<Vec<String>, FitError> {
+fn sort_classes(ty: FeatureType, name: &str, values: &[&str]) -> Result<Vec<String>, FitError> {
     if !ty.is_number() {
         // The vocabulary is already sorted. Sort again anyway, because class indices are stored in models.
         let mut values = values.to_vec();
         values.sort_unstable();
         return Ok(values.into_iter().map(str::to_owned).collect());
     }
-    let whole = |value: &&str| match value.parse::<i128>() {
+    let parse_integer = |value: &&str| match value.parse::<i128>() {
         Ok(number) => Ok((number, (*value).to_owned())),
         Err(_) => Err(FitError::Data(format!(
-            "target `{name}` has the value `{value}`; class labels must be strings, booleans or integers: cast it in `prepare`, or train a regression model"
+            "target `{name}` has the value `{value}`; class labels must be strings, booleans or integers: cast it in \
+             `prepare`, or train a regression model"
         ))),
     };
-    let mut numbers = values.iter().map(whole).collect::<Result<Vec<_>, _>>()?;
+    let mut numbers = values.iter().map(parse_integer).collect::<Result<Vec<_>, _>>()?;
     numbers.sort_unstable();
     Ok(numbers.into_iter().map(|(_, value)| value).collect())
 }
 
-fn text_of(value: &Value) -> String {
+fn canonical_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Number(number) if number.is_f64() => float(number.as_f64().unwrap_or(f64::NAN)),
+        Value::Number(number) if number.is_f64() => canonical_float(number.as_f64().unwrap_or(f64::NAN)),
         other => other.to_string(),
     }
 }
@@ -308,9 +332,9 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn check(ty: Type, values: &[&str], positive: Option<Value>, expected: Result<(&str, &str), &str>) {
+    fn check(ty: FeatureType, values: &[&str], positive: Option<Value>, expected: Result<(&str, &str), &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
-        let seen = Seen { name: "y".into(), rows: 10, nulls: 0, values };
+        let seen = DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values };
         let found = classes(ty, &seen, positive.as_ref(), false);
         match expected {
             Ok((negative, positive)) => {
@@ -326,27 +350,32 @@ mod tests {
 
     #[test]
     fn two_values_make_classes() {
-        check(Type::Int(64), &["0", "1"], None, Ok(("0", "1")));
-        check(Type::Float64, &["0", "1"], None, Ok(("0", "1")));
-        check(Type::Bool, &["false", "true"], None, Ok(("false", "true")));
-        check(Type::Bool, &["false", "true"], Some(false.into()), Ok(("true", "false")));
-        check(Type::Text, &["no", "yes"], Some("yes".into()), Ok(("no", "yes")));
-        check(Type::Int(64), &["1", "2"], Some(1.into()), Ok(("2", "1")));
-        check(Type::Float64, &["1", "2"], Some(serde_json::json!(2.0)), Ok(("1", "2")));
+        check(FeatureType::Int(64), &["0", "1"], None, Ok(("0", "1")));
+        check(FeatureType::Float64, &["0", "1"], None, Ok(("0", "1")));
+        check(FeatureType::Bool, &["false", "true"], None, Ok(("false", "true")));
+        check(FeatureType::Bool, &["false", "true"], Some(false.into()), Ok(("true", "false")));
+        check(FeatureType::Text, &["no", "yes"], Some("yes".into()), Ok(("no", "yes")));
+        check(FeatureType::Int(64), &["1", "2"], Some(1.into()), Ok(("2", "1")));
+        check(FeatureType::Float64, &["1", "2"], Some(serde_json::json!(2.0)), Ok(("1", "2")));
     }
 
     #[test]
-    fn others_are_refused() {
-        check(Type::Text, &["0", "1"], None, Err("specify the positive class"));
-        check(Type::Int(64), &["1", "2"], None, Err("has the values `1` and `2`"));
-        check(Type::Int(64), &["1"], None, Err("single class `1` in all 10 rows"));
-        check(Type::Int(64), &["0", "1", "2"], None, Err("has 3 values, but binary classification needs two; set `task: multiclass`"));
-        check(Type::Text, &["no", "yes"], Some("maybe".into()), Err("has no value `maybe`"));
+    fn invalid_binary_targets_are_rejected() {
+        check(FeatureType::Text, &["0", "1"], None, Err("specify the positive class"));
+        check(FeatureType::Int(64), &["1", "2"], None, Err("has the values `1` and `2`"));
+        check(FeatureType::Int(64), &["1"], None, Err("single class `1` in all 10 rows"));
+        check(
+            FeatureType::Int(64),
+            &["0", "1", "2"],
+            None,
+            Err("has 3 values, but binary classification needs two; set `task: multiclass`"),
+        );
+        check(FeatureType::Text, &["no", "yes"], Some("maybe".into()), Err("has no value `maybe`"));
     }
 
-    fn check_many(ty: Type, values: &[&str], expected: Result<&[&str], &str>) {
+    fn check_many(ty: FeatureType, values: &[&str], expected: Result<&[&str], &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
-        let found = classes(ty, &Seen { name: "y".into(), rows: 10, nulls: 0, values }, None, true);
+        let found = classes(ty, &DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values }, None, true);
         match expected {
             Ok(values) => {
                 let values = values.iter().map(|v| (*v).to_owned()).collect();
@@ -360,21 +389,25 @@ mod tests {
     }
 
     #[test]
-    fn many_classes_have_one_order() {
-        check_many(Type::Int(64), &["-1", "10", "2"], Ok(&["-1", "2", "10"]));
-        check_many(Type::UInt(64), &["0", "18446744073709551615", "7"], Ok(&["0", "7", "18446744073709551615"]));
-        check_many(Type::Float64, &["0", "10", "3"], Ok(&["0", "3", "10"]));
-        check_many(Type::Text, &["10", "9", "Zürich", "a"], Ok(&["10", "9", "Zürich", "a"]));
-        check_many(Type::Bool, &["false", "true"], Ok(&["false", "true"]));
-        check_many(Type::Text, &["a"], Err("single class `a`"));
-        check_many(Type::Float64, &["0.5", "1"], Err("has the value `0.5`; class labels must be strings, booleans or integers"));
-        check_many(Type::Float64, &["0", "inf"], Err("has the value `inf`"));
+    fn multiclass_labels_have_a_canonical_order() {
+        check_many(FeatureType::Int(64), &["-1", "10", "2"], Ok(&["-1", "2", "10"]));
+        check_many(FeatureType::UInt(64), &["0", "18446744073709551615", "7"], Ok(&["0", "7", "18446744073709551615"]));
+        check_many(FeatureType::Float64, &["0", "10", "3"], Ok(&["0", "3", "10"]));
+        check_many(FeatureType::Text, &["10", "9", "Zürich", "a"], Ok(&["10", "9", "Zürich", "a"]));
+        check_many(FeatureType::Bool, &["false", "true"], Ok(&["false", "true"]));
+        check_many(FeatureType::Text, &["a"], Err("single class `a`"));
+        check_many(
+            FeatureType::Float64,
+            &["0.5", "1"],
+            Err("has the value `0.5`; class labels must be strings, booleans or integers"),
+        );
+        check_many(FeatureType::Float64, &["0", "inf"], Err("has the value `inf`"));
     }
 
     #[test]
-    fn classes_are_read_by_their_place() {
+    fn classes_are_encoded_by_index() {
         let values = ["a", "b", "c", "d", "e", "f", "g"].map(str::to_owned).to_vec();
-        let spec = TargetSpec { column: "y".into(), data_type: Type::Text, kind: TargetKind::Multiclass { values } };
+        let spec = TargetSpec { column: "y".into(), data_type: FeatureType::Text, kind: TargetKind::Multiclass { values } };
         let read = |rows: Vec<Option<&str>>| {
             let array: ArrayRef = std::sync::Arc::new(arrow::array::StringArray::from(rows));
             spec.read(&array).map_err(|e| e.to_string())

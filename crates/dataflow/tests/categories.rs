@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crate::fitting::{encode, errors, fit, job, shards};
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use serde_json::{Value, json};
-use sheaf_dataflow::pipeline::Fitting;
-use sheaf_dataflow::view::View;
+use sheaf_dataflow::pipeline::PipelineFitter;
+use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
-use sheaf_learn::shard::{Column, FeatureKind};
+use sheaf_learn::shard::{EncodedColumn, FeatureKind};
 
 const ROWS: usize = 300;
 
@@ -30,31 +30,31 @@ fn batch() -> RecordBatch {
 }
 
 fn boosted(train: Value, ignore: &[&str]) -> Job {
-    let mut whole = json!({"algorithm": "gradient_boosting", "params": {"trees": 3}});
-    whole["params"].as_object_mut().unwrap().extend(train.as_object().unwrap().clone());
+    let mut section = json!({"algorithm": "gradient_boosting", "params": {"trees": 3}});
+    section["params"].as_object_mut().unwrap().extend(train.as_object().unwrap().clone());
     job(json!({
         "columns": {"target": "y", "categorical": ["zone"], "ignore": ignore},
         "split": {"by": "column", "column": "part"},
-        "train": whole,
+        "train": section,
     }))
 }
 
 #[test]
-fn text_and_codes_become_indices_of_their_values() {
+fn categories_are_encoded_as_indices() {
     let job = boosted(json!({"objective": "binary"}), &["born"]);
     let (pipeline, _, _) = fit(&job, &batch(), 64).unwrap();
     let slots = |names: &[&str]| FeatureKind::Slots { names: names.iter().map(|n| (*n).to_owned()).collect() };
     let kinds: Vec<(&str, &FeatureKind)> = pipeline.schema.features.iter().map(|f| (f.name.as_str(), &f.kind)).collect();
     let (city, zone) = (slots(&["Bern", "Oslo", "Zürich"]), slots(&["100", "40", "7"]));
     assert_eq!(kinds, [("amount", &FeatureKind::Numeric { shift: 0.0, scale: 1.0 }), ("city", &city), ("zone", &zone)]);
-    let encoded = encode(&View::features(&job, &pipeline), &shards(&batch(), 64)).unwrap();
-    let [Column::F32(amount), Column::Code(city), Column::Code(_)] = &encoded[0].columns[..] else {
+    let encoded = encode(&EncodingSpec::features(&job, &pipeline), &shards(&batch(), 64)).unwrap();
+    let [EncodedColumn::F32(amount), EncodedColumn::Code(city), EncodedColumn::Code(_)] = &encoded[0].columns[..] else {
         panic!("{:?}", encoded[0].columns)
     };
     assert!(amount[0].is_nan() && city[0] == 2 && city[3] == u32::MAX, "a null is missing");
     let test = encoded[0].bounds[2];
     assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training is missing too");
-    let uses = Fitting::new(&job, &batch().schema()).unwrap().roles();
+    let uses = PipelineFitter::new(&job, &batch().schema()).unwrap().roles();
     let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().why.clone();
     assert_eq!((why("city"), why("zone")), ("feature, treated as categorical".into(), "feature, treated as categorical".into()));
 }
@@ -68,8 +68,8 @@ fn the_task_follows_from_the_parameters() {
 }
 
 #[test]
-fn what_trees_cannot_take_is_still_refused() {
+fn date_columns_are_rejected_for_trees() {
     let found = errors(&boosted(json!({"objective": "binary"}), &[]), &batch());
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].contains("column `born` is date, which gradient_boosting cannot take"), "{found:?}");
+    assert!(found[0].contains("column `born` is date, which gradient_boosting does not support"), "{found:?}");
 }

@@ -6,19 +6,20 @@ use std::os::unix::fs::symlink;
 
 use crate::support::*;
 use serde_json::json;
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::session::create_session;
-use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
 
-fn with_bucket(folder: &Folder) -> Stores {
+fn with_bucket(folder: &TestDirectory) -> StoreRegistry {
     let access = serde_json::from_value(json!({"endpoint": "http://127.0.0.1:9", "allow_http": true})).unwrap();
-    let remotes = vec![Remote { prefix: "s3://bucket/mine".into(), access }];
-    Stores::new(StoreOptions { local_roots: vec![folder.dir.path().to_owned()], remotes, ..StoreOptions::default() }).unwrap()
+    let remotes = vec![RemoteStoreConfig { prefix: "s3://bucket/mine".into(), access }];
+    StoreRegistry::new(StoreOptions { local_roots: vec![folder.dir.path().to_owned()], remotes, ..StoreOptions::default() })
+        .unwrap()
 }
 
 #[tokio::test]
 async fn locations_outside_are_denied() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let stores = with_bucket(&folder);
     let inside = folder.dir.path().display().to_string();
     for location in [
@@ -33,8 +34,8 @@ async fn locations_outside_are_denied() {
         "s3://bucket/mine/../x.parquet",
         "s3://bucket/mine/..%2fx.parquet",
         "s3://user@bucket/mine/x",
-        "http://169.254.169.254/latest/meta-data/",
-        "https://example.com/x.parquet",
+        "http://metadata.invalid/latest/meta-data/",
+        "https://outside.invalid/x.parquet",
         "ftp://x/y",
         "",
         "/",
@@ -60,8 +61,8 @@ async fn locations_outside_are_denied() {
 }
 
 #[tokio::test]
-async fn links_out_of_a_folder_are_denied() {
-    let folder = Folder::new();
+async fn symlinks_out_of_a_root_are_denied() {
+    let folder = TestDirectory::new();
     let outside = tempfile::tempdir().unwrap();
     write_parquet(&outside.path().join("secret.parquet"), &rows(0, 5), 5);
     write_parquet(&folder.path("data/ok.parquet"), &rows(0, 5), 5);
@@ -81,16 +82,16 @@ async fn links_out_of_a_folder_are_denied() {
         assert!(error.message.contains("outside") || error.message.contains("leads out"), "{error}");
     }
     // A symlink that does not match the table's pattern is ignored.
-    assert_eq!(ready(&folder, &folder.job("data/*.parquet", json!({}))).await.rows(), 5);
+    assert_eq!(prepare_dataset(&folder, &folder.job("data/*.parquet", json!({}))).await.rows(), 5);
     // A link that stays inside is fine.
     std::fs::remove_file(folder.path("data/more")).unwrap();
     symlink(folder.path("data/ok.parquet"), folder.path("data/again.parquet")).unwrap();
-    assert_eq!(ready(&folder, &folder.job("data", json!({}))).await.rows(), 10);
+    assert_eq!(prepare_dataset(&folder, &folder.job("data", json!({}))).await.rows(), 10);
 }
 
 #[tokio::test]
-async fn links_out_that_no_table_means_and_hidden_folders_do_not_refuse_a_job() {
-    let folder = Folder::new();
+async fn unrelated_symlinks_and_hidden_directories_are_ignored() {
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("data/x.parquet"), &rows(0, 5), 5);
     for name in ["data/.venv/bin", "data/venv/bin"] {
         std::fs::create_dir_all(folder.path(name)).unwrap();
@@ -98,7 +99,7 @@ async fn links_out_that_no_table_means_and_hidden_folders_do_not_refuse_a_job() 
     }
     std::fs::write(folder.path("data/.venv/hidden.parquet"), "no parquet").unwrap();
     for path in ["data", "data/*.parquet", "data/**/*.parquet", "**/*.parquet"] {
-        assert_eq!(ready(&folder, &folder.job(path, json!({}))).await.rows(), 5, "{path}");
+        assert_eq!(prepare_dataset(&folder, &folder.job(path, json!({}))).await.rows(), 5, "{path}");
     }
     symlink("/etc/passwd", folder.path("data/linked.parquet")).unwrap();
     for path in ["data", "data/*.parquet", "data/linked.parquet"] {
@@ -108,9 +109,9 @@ async fn links_out_that_no_table_means_and_hidden_folders_do_not_refuse_a_job() 
 }
 
 #[tokio::test]
-async fn row_ids_come_from_names_as_given_and_in_their_order() {
+async fn row_ids_use_unresolved_paths_in_sorted_order() {
     let ids_of = |names: [&'static str; 2]| async move {
-        let folder = Folder::new();
+        let folder = TestDirectory::new();
         write_parquet(&folder.path("real/x.parquet"), &rows(0, 5), 5);
         std::fs::create_dir(folder.path("data")).unwrap();
         for name in names {
@@ -121,8 +122,8 @@ async fn row_ids_come_from_names_as_given_and_in_their_order() {
         symlink(folder.path("real/x.parquet"), folder.path("other.pq")).unwrap();
         let mut found = Vec::new();
         for path in ["data", "today.parquet", "other.pq", "real/x.parquet"] {
-            let dataset = ready(&folder, &folder.job(path, json!({}))).await;
-            found.push(ids(&read_all(&dataset, &folder.stores).await));
+            let dataset = prepare_dataset(&folder, &folder.job(path, json!({}))).await;
+            found.push(row_ids_of(&read_all(&dataset, &folder.stores).await));
         }
         found
     };
@@ -134,26 +135,26 @@ async fn row_ids_come_from_names_as_given_and_in_their_order() {
 }
 
 #[tokio::test]
-async fn wildcard_characters_in_names_that_exist_are_plain() {
-    let folder = Folder::new();
+async fn glob_characters_in_existing_names_are_literal() {
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("[a] *?/x[1].parquet"), &rows(0, 5), 5);
     write_parquet(&folder.path("[a] *?/y.parquet"), &rows(0, 7), 5);
     write_parquet(&folder.path("a/y.parquet"), &rows(0, 11), 5);
     let cases =
         [("[a] *?/x[1].parquet", 5), ("[a] *?", 12), ("[a] *?/*.parquet", 12), ("[a]/*.parquet", 11), ("[a] *?/[xy]*", 12)];
     for (path, expected) in cases {
-        assert_eq!(ready(&folder, &folder.job(path, json!({}))).await.rows(), expected, "{path}");
+        assert_eq!(prepare_dataset(&folder, &folder.job(path, json!({}))).await.rows(), expected, "{path}");
     }
 }
 
 #[tokio::test]
 async fn a_link_that_appears_later_is_not_followed() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let outside = tempfile::tempdir().unwrap();
     let secret = outside.path().join("secret.parquet");
     write_parquet(&secret, &rows(0, 5), 5);
     write_parquet(&folder.path("data/x.parquet"), &rows(0, 5), 5);
-    let dataset = ready(&folder, &folder.job("data", json!({}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("data", json!({}))).await;
     let (store, path) = folder.stores.resolve(&folder.location("data/x.parquet")).unwrap();
     std::fs::remove_file(folder.path("data/x.parquet")).unwrap();
     symlink(&secret, folder.path("data/x.parquet")).unwrap();
@@ -168,15 +169,15 @@ async fn a_link_that_appears_later_is_not_followed() {
 }
 
 #[tokio::test]
-async fn tables_outside_are_errors_of_the_job() {
-    let folder = Folder::new();
+async fn tables_outside_the_roots_are_job_errors() {
+    let folder = TestDirectory::new();
     for path in [
         "/etc/passwd",
         "file:///etc/passwd",
         "s3://other/x.parquet",
         "/etc/*",
         "/etc/../etc/pass*",
-        "http://169.254.169.254/latest/",
+        "http://metadata.invalid/latest/",
         &folder.location("../*.parquet"),
         &folder.location("*/../../../etc/*"),
         &folder.location("..%2f*"),
@@ -190,7 +191,7 @@ async fn tables_outside_are_errors_of_the_job() {
 
 #[tokio::test]
 async fn sql_reads_no_files_and_writes_none() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("t.parquet"), &rows(0, 5), 5);
     let target = folder.location("stolen.csv");
     for sql in [
@@ -199,7 +200,7 @@ async fn sql_reads_no_files_and_writes_none() {
         "SELECT * FROM 'file:///etc/passwd'".to_owned(),
         "SELECT * FROM \"file:///etc/passwd\"".to_owned(),
         format!("SELECT * FROM '{}'", folder.location("t.parquet")),
-        "SELECT * FROM 'http://169.254.169.254/latest/meta-data'".to_owned(),
+        "SELECT * FROM 'http://metadata.invalid/latest/meta-data'".to_owned(),
         "SELECT * FROM 's3://other/x.parquet'".to_owned(),
         "SELECT * FROM read_csv('/etc/passwd')".to_owned(),
         "SELECT * FROM read_parquet('/etc/passwd')".to_owned(),
@@ -228,7 +229,7 @@ async fn sql_reads_no_files_and_writes_none() {
 
 #[tokio::test]
 async fn a_session_serves_only_the_configured_stores() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("t.parquet"), &rows(0, 5), 5);
     let session = create_session(&with_bucket(&folder), NOW_NS);
     let read = |location: String| {

@@ -13,19 +13,19 @@ use arrow::datatypes::Int64Type;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
-use sheaf_dataflow::dataset::{Dataset, Source, Unit};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::plan::{self, Needs, Planned};
-use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::dataset::{Dataset, DatasetSource, LoadUnit};
+use sheaf_dataflow::plan::{self, DatasetPlan, RequiredPass};
+use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink;
 use sheaf_learn::hash;
+use sheaf_storage::error::DataError;
 
 const QUERY: &str = "SELECT id, amount * 2 + 1 AS twice, upper(category) AS category, flag, day, at, \
      extract(hour FROM at) AS hour, CASE WHEN amount < 0 THEN 'low' ELSE category END AS kind \
      FROM t WHERE id >= 701 AND (category = 'c1' OR amount > 3.5)";
 
 /// Runs `query` in a plain DataFusion session over each file in path order, and casts the result to the prepared types.
-async fn plain(folder: &Folder, dataset: &Dataset, query: &str) -> RecordBatch {
+async fn reference_rows(folder: &TestDirectory, dataset: &Dataset, query: &str) -> RecordBatch {
     let mut batches = Vec::new();
     for file in &dataset.files {
         let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
@@ -43,14 +43,14 @@ async fn plain(folder: &Folder, dataset: &Dataset, query: &str) -> RecordBatch {
 
 #[tokio::test]
 async fn shards_are_the_rows_of_a_plain_read() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_table(&folder, "data");
     for query in [None, Some(QUERY)] {
         for shard_rows in [Some(64), Some(1536), None] {
             let job = folder.job("data", json!({"prepare": query, "shard_rows": shard_rows}));
-            let dataset = ready(&folder, &job).await;
+            let dataset = prepare_dataset(&folder, &job).await;
             let shards = read_all(&dataset, &folder.stores).await;
-            let expected = plain(&folder, &dataset, query.unwrap_or("SELECT * FROM t")).await;
+            let expected = reference_rows(&folder, &dataset, query.unwrap_or("SELECT * FROM t")).await;
             assert_eq!(concat(&shards), expected);
             assert_eq!(dataset.rows(), expected.num_rows() as u64);
             assert_eq!(shards.len() as u32, dataset.shards());
@@ -66,11 +66,11 @@ async fn shards_are_the_rows_of_a_plain_read() {
 
 #[tokio::test]
 async fn every_partition_of_the_shards_gives_the_same_shards() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_table(&folder, "data");
     for query in [None, Some(QUERY)] {
         let job = folder.job("data", json!({"prepare": query, "shard_rows": 64}));
-        let dataset = ready(&folder, &job).await;
+        let dataset = prepare_dataset(&folder, &job).await;
         assert!(query.is_none() || dataset.units.iter().any(|u| u.rows == 0), "the filter empties a unit");
         let whole = read_all(&dataset, &folder.stores).await;
         let shards = dataset.shards();
@@ -91,13 +91,13 @@ async fn every_partition_of_the_shards_gives_the_same_shards() {
 
 #[tokio::test]
 async fn a_reader_gives_only_the_wanted_columns_in_prepared_order() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_table(&folder, "data");
     let job = folder.job("data", json!({"prepare": QUERY, "shard_rows": 64, "columns": {"key": ["id"]}}));
-    let dataset = ready(&folder, &job).await;
+    let dataset = prepare_dataset(&folder, &job).await;
     let whole = read_all(&dataset, &folder.stores).await;
     let wanted = Some(vec!["hour".to_owned(), "twice".to_owned()]);
-    let reader = Reader::open(Arc::new(dataset.clone()), folder.stores.clone(), wanted).await.unwrap();
+    let reader = ShardReader::open(Arc::new(dataset.clone()), folder.stores.clone(), wanted).await.unwrap();
     let names: Vec<_> = reader.schema().fields().iter().map(|f| f.name().clone()).collect();
     assert_eq!(names, ["twice", "hour"]);
     let narrow: Vec<_> = reader.shards(0..dataset.shards()).try_collect().await.unwrap();
@@ -105,37 +105,37 @@ async fn a_reader_gives_only_the_wanted_columns_in_prepared_order() {
         assert_eq!(narrow.row_ids, wide.row_ids);
         assert_eq!(narrow.batch.column(0), wide.batch.column_by_name("twice").unwrap());
     }
-    let none = Reader::open(Arc::new(dataset.clone()), folder.stores.clone(), Some(Vec::new())).await.unwrap();
+    let none = ShardReader::open(Arc::new(dataset.clone()), folder.stores.clone(), Some(Vec::new())).await.unwrap();
     let shard = none.shards(1..2).next().await.unwrap().unwrap();
     assert_eq!((shard.batch.num_columns(), shard.batch.num_rows()), (0, 64));
 }
 
 #[tokio::test]
-async fn row_ids_are_physical_or_keyed_and_know_no_shards() {
-    let folder = Folder::new();
+async fn row_ids_are_physical_or_keyed_and_independent_of_shard_size() {
+    let folder = TestDirectory::new();
     let rows = write_table(&folder, "data");
-    let physical = ready(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
+    let physical = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
     let shards = read_all(&physical, &folder.stores).await;
     let first = &physical.files[0];
     assert_eq!(first.path, "a/deep/part-1.parquet");
     assert_eq!(shards[0].row_ids[0], hash::physical_row_id("t", &first.path, 0));
     // The second file has row groups of 512 rows, so its row 600 is in the second one.
-    assert_eq!(ids(&shards)[1 + 600], hash::physical_row_id("t", "a/deep/part-3.parquet", 600));
-    let other = ready(&folder, &folder.job("data", json!({"shard_rows": 1536}))).await;
-    assert_eq!(ids(&shards), ids(&read_all(&other, &folder.stores).await));
+    assert_eq!(row_ids_of(&shards)[1 + 600], hash::physical_row_id("t", "a/deep/part-3.parquet", 600));
+    let other = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 1536}))).await;
+    assert_eq!(row_ids_of(&shards), row_ids_of(&read_all(&other, &folder.stores).await));
 
-    let filtered = ready(&folder, &folder.job("data", json!({"prepare": QUERY, "shard_rows": 64}))).await;
+    let filtered = prepare_dataset(&folder, &folder.job("data", json!({"prepare": QUERY, "shard_rows": 64}))).await;
     let kept = read_all(&filtered, &folder.stores).await;
-    let all: std::collections::BTreeMap<_, _> = ids(&shards).into_iter().zip(0..).collect();
-    let places: Vec<i64> = ids(&kept).iter().map(|id| all[id]).collect();
-    assert!(places.windows(2).all(|w| w[0] < w[1]), "a filter keeps ids and order");
+    let all: std::collections::BTreeMap<_, _> = row_ids_of(&shards).into_iter().zip(0..).collect();
+    let positions: Vec<i64> = row_ids_of(&kept).iter().map(|id| all[id]).collect();
+    assert!(positions.windows(2).all(|w| w[0] < w[1]), "a filter keeps ids and order");
 
-    let keyed = ready(&folder, &folder.job("data", json!({"shard_rows": 64, "columns": {"key": ["id"]}}))).await;
+    let keyed = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64, "columns": {"key": ["id"]}}))).await;
     let shards = read_all(&keyed, &folder.stores).await;
     let mut hasher = hash::ValueHasher::new();
     hasher.i64(concat(&shards).column(0).as_primitive::<Int64Type>().value(5));
-    assert_eq!(ids(&shards)[5], hasher.finish());
-    let distinct: std::collections::BTreeSet<_> = ids(&shards).into_iter().collect();
+    assert_eq!(row_ids_of(&shards)[5], hasher.finish());
+    let distinct: std::collections::BTreeSet<_> = row_ids_of(&shards).into_iter().collect();
     assert_eq!(distinct.len() as i64, rows);
 }
 
@@ -148,12 +148,12 @@ fn rewrite(path: &std::path::Path) {
 }
 
 #[tokio::test]
-async fn a_file_that_changes_during_the_read_ends_it() {
-    let folder = Folder::new();
+async fn file_changed_during_a_read_is_an_error() {
+    let folder = TestDirectory::new();
     write_table(&folder, "data");
-    let dataset = ready(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
     let size = std::fs::metadata(folder.path("data/b/part-6.parquet")).unwrap().len();
-    let reader = Reader::open(Arc::new(dataset.clone()), folder.stores.clone(), None).await.unwrap();
+    let reader = ShardReader::open(Arc::new(dataset.clone()), folder.stores.clone(), None).await.unwrap();
     let mut shards = Box::pin(reader.shards(0..dataset.shards()));
     shards.next().await.unwrap().unwrap();
     rewrite(&folder.path("data/b/part-6.parquet"));
@@ -169,11 +169,11 @@ async fn a_file_that_changes_during_the_read_ends_it() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_replaced_or_removed_is_seen() {
+async fn replaced_or_removed_file_is_detected() {
     for replace in [true, false] {
-        let folder = Folder::new();
+        let folder = TestDirectory::new();
         write_table(&folder, "data");
-        let dataset = ready(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
+        let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
         let (path, copy) = (folder.path("data/b/part-0.parquet"), folder.path("copy.parquet"));
         let changed = std::fs::metadata(&path).unwrap().modified().unwrap();
         if replace {
@@ -190,18 +190,22 @@ async fn a_file_that_is_replaced_or_removed_is_seen() {
 }
 
 /// Plans and materializes a job over `table`, and returns its dataset and shards.
-async fn written(folder: &Folder, table: &str, more: Value) -> (Dataset, Vec<sheaf_dataflow::prepared::PreparedShard>) {
+async fn materialized(
+    folder: &TestDirectory,
+    table: &str,
+    more: Value,
+) -> (Dataset, Vec<sheaf_dataflow::prepared::PreparedShard>) {
     let planned = plan::plan(&folder.job(table, more), &folder.stores, NOW_NS).await.unwrap();
     let fingerprint = planned.dataset.fingerprint();
-    let dataset = meet(planned, &folder.stores, &folder.location(&format!("area-{table}"))).await.unwrap();
+    let dataset = run_required_pass(planned, &folder.stores, &folder.location(&format!("area-{table}"))).await.unwrap();
     assert_eq!(dataset.fingerprint(), fingerprint);
     let shards = read_all(&dataset, &folder.stores).await;
     (dataset, shards)
 }
 
 #[tokio::test]
-async fn a_filter_that_keeps_little_is_written_once_whatever_the_layout() {
-    let folder = Folder::new();
+async fn selective_filter_is_materialized_independently_of_file_layout() {
+    let folder = TestDirectory::new();
     let rows_written = write_table(&folder, "data");
     // Write the same rows in reverse order, with different file and row group sizes.
     let mut start = rows_written;
@@ -214,16 +218,16 @@ async fn a_filter_that_keeps_little_is_written_once_whatever_the_layout() {
         }
     }
     let query = json!({"prepare": "SELECT id % 5 AS five, amount FROM t WHERE id % 10 = 3", "shard_rows": 64});
-    let (dataset, shards) = written(&folder, "data", query.clone()).await;
-    let (_, other) = written(&folder, "other", query).await;
+    let (dataset, shards) = materialized(&folder, "data", query.clone()).await;
+    let (_, other) = materialized(&folder, "other", query).await;
     assert_eq!(dataset.rows(), (rows_written as u64).div_ceil(10));
     assert!(dataset.boundaries().len() == dataset.units.len());
     assert_eq!(shards, other);
-    let distinct: std::collections::BTreeSet<_> = ids(&shards).into_iter().collect();
+    let distinct: std::collections::BTreeSet<_> = row_ids_of(&shards).into_iter().collect();
     assert_eq!(distinct.len() as u64, dataset.rows(), "identical rows have distinct IDs");
 }
 
-fn csv(folder: &Folder, name: &str, rows: impl IntoIterator<Item = i64>) {
+fn csv(folder: &TestDirectory, name: &str, rows: impl IntoIterator<Item = i64>) {
     let path = folder.path(name);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     let mut text = "id,amount,name,at\n".to_owned();
@@ -238,20 +242,20 @@ fn csv_job() -> Value {
     json!({"shard_rows": 64, "prepare": "SELECT *, extract(day FROM at) AS day FROM t WHERE id < 3900"})
 }
 
-fn with_null(folder: &Folder, table: &str) -> sheaf_job::Job {
+fn with_null(folder: &TestDirectory, table: &str) -> sheaf_job::Job {
     let mut job = folder.job(table, csv_job());
     job.tables[0].csv.null = vec!["NA".into()];
     job
 }
 
 /// Returns the dataset of a row-wise job over delimited text as version 0.1 planned it, to be read by a single process.
-fn as_before(planned: &Planned, sql: &str) -> Dataset {
-    let Source::Query(tables) = &planned.dataset.source else { panic!("{:?}", planned.dataset.source) };
+fn legacy_csv_dataset(planned: &DatasetPlan, sql: &str) -> Dataset {
+    let DatasetSource::Query(tables) = &planned.dataset.source else { panic!("{:?}", planned.dataset.source) };
     let table = tables[0].clone();
-    let unit = |file: usize| Unit { file: file as u32, group: 0, first_row: 0, source_rows: 1, rows: 1 };
+    let unit = |file: usize| LoadUnit { file: file as u32, group: 0, first_row: 0, source_rows: 1, rows: 1 };
     Dataset {
         table: table.name,
-        source: Source::Csv(table.csv.unwrap()),
+        source: DatasetSource::Csv(table.csv.unwrap()),
         units: (0..table.files.len()).map(unit).collect(),
         files: table.files,
         table_columns: table.columns,
@@ -263,7 +267,7 @@ fn as_before(planned: &Planned, sql: &str) -> Dataset {
 
 #[tokio::test]
 async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     csv(&folder, "one/all.csv", 0..4001);
     csv(&folder, "many/a.csv", (2000..4001).rev());
     csv(&folder, "many/b.csv", 0..1);
@@ -271,16 +275,16 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
     let mut found = Vec::new();
     for (table, bucket) in [("one", 1 << 30), ("many", 1 << 30), ("many", 20_000)] {
         let planned = plan::plan(&with_null(&folder, table), &folder.stores, NOW_NS).await.unwrap();
-        assert_eq!(planned.needs, Needs::Query);
-        let before = as_before(&planned, csv_job()["prepare"].as_str().unwrap());
+        assert_eq!(planned.needs, RequiredPass::Query);
+        let before = legacy_csv_dataset(&planned, csv_job()["prepare"].as_str().unwrap());
         let area = folder.location(&format!("area/{table}-{bucket}"));
-        let dataset = sink::materialise_in(&before, &folder.stores, &area, bucket).await.unwrap();
+        let dataset = sink::materialize_with_bucket_size(&before, &folder.stores, &area, bucket).await.unwrap();
         assert_eq!(dataset.files.len() > 1, bucket == 20_000);
-        let again = sink::materialise_in(&before, &folder.stores, &area, bucket).await.unwrap();
+        let again = sink::materialize_with_bucket_size(&before, &folder.stores, &area, bucket).await.unwrap();
         assert_eq!(dataset, again, "a retry reuses the files of the first attempt");
         found.push(read_all(&dataset, &folder.stores).await);
         let by_query =
-            planned.materialise_here(&folder.stores, &folder.location(&format!("query/{table}-{bucket}"))).await.unwrap();
+            planned.materialize_locally(&folder.stores, &folder.location(&format!("query/{table}-{bucket}"))).await.unwrap();
         assert_eq!(found[0], read_all(&by_query, &folder.stores).await, "the sink and the query path give the same shards");
     }
     assert_eq!(found[0], found[1]);
@@ -319,7 +323,7 @@ fn every_type(key: &[i64]) -> RecordBatch {
 
 #[tokio::test]
 async fn every_type_keeps_its_values_and_is_canonical_when_written() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let keys: Vec<i64> = (0..500).collect();
     let back: Vec<i64> = (0..500).rev().collect();
     write_parquet(&folder.path("a/x.parquet"), &every_type(&keys), 99);
@@ -327,17 +331,21 @@ async fn every_type_keeps_its_values_and_is_canonical_when_written() {
     let mut found = Vec::new();
     for table in ["a", "b"] {
         let job = folder.job(table, json!({"shard_rows": 64, "columns": {"key": ["key"]}}));
-        let dataset = ready(&folder, &job).await;
+        let dataset = prepare_dataset(&folder, &job).await;
         let names: Vec<_> = dataset.columns.iter().map(|c| c.kind.as_str()).collect();
         let types =
             ["int64", "int8", "uint64", "float64", "float32", "decimal(38,4)", "timestamp_us_utc", "timestamp_us_utc", "utf8"];
         assert_eq!(names, types);
         let plain = read_all(&dataset, &folder.stores).await;
         let signs = concat(&plain).column(3).as_primitive::<arrow::datatypes::Float64Type>().clone();
-        assert_eq!(signs.value(if table == "a" { 1 } else { 498 }).to_bits(), (-0.0_f64).to_bits(), "the source is not canonicalized");
-        let written = sink::materialise(&dataset, &folder.stores, &folder.location(&format!("out-{table}"))).await.unwrap();
+        assert_eq!(
+            signs.value(if table == "a" { 1 } else { 498 }).to_bits(),
+            (-0.0_f64).to_bits(),
+            "the source is not canonicalized"
+        );
+        let written = sink::materialize(&dataset, &folder.stores, &folder.location(&format!("out-{table}"))).await.unwrap();
         let shards = read_all(&written, &folder.stores).await;
-        let sorted = |shards| ids(shards).into_iter().collect::<std::collections::BTreeSet<_>>();
+        let sorted = |shards| row_ids_of(shards).into_iter().collect::<std::collections::BTreeSet<_>>();
         assert_eq!(sorted(&shards), sorted(&plain), "keyed ids do not change");
         found.push(concat(&shards));
     }
@@ -349,8 +357,8 @@ async fn every_type_keeps_its_values_and_is_canonical_when_written() {
 
 /// View names are case-sensitive, and a dataset includes only the views that its query uses.
 #[tokio::test]
-async fn views_are_found_by_their_names_as_they_are_written() {
-    let folder = Folder::new();
+async fn view_names_are_case_sensitive() {
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("t.parquet"), &rows(0, 100), 30);
     let tables = json!([
         {"name": "t", "path": folder.location("t.parquet")},
@@ -360,39 +368,39 @@ async fn views_are_found_by_their_names_as_they_are_written() {
     ]);
     for (prepare, views, rows) in [("SELECT id FROM Few", vec!["Cheap", "Few"], 20), ("SELECT id FROM cheap", vec!["cheap"], 27)]
     {
-        let dataset = ready(&folder, &folder.job("t.parquet", json!({"tables": tables, "prepare": prepare}))).await;
+        let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"tables": tables, "prepare": prepare}))).await;
         let names: Vec<_> = dataset.views.iter().map(|view| view.name.as_str()).collect();
         assert_eq!((names, dataset.rows()), (views, rows), "{prepare}");
     }
 }
 
 #[tokio::test]
-async fn rows_that_cannot_be_written_end_the_sink_with_their_error() {
-    let folder = Folder::new();
+async fn evaluation_error_fails_the_sink_without_output() {
+    let folder = TestDirectory::new();
     csv(&folder, "d/a.csv", 0..50_000);
     let job = folder.job("d", json!({"prepare": "SELECT 1 / (id - 20000) AS x FROM t"}));
     let planned = plan::plan(&job, &folder.stores, NOW_NS).await.unwrap();
-    let dataset = as_before(&planned, job.prepare.as_ref().unwrap());
-    let error = sink::materialise(&dataset, &folder.stores, &folder.location("out")).await.unwrap_err();
+    let dataset = legacy_csv_dataset(&planned, job.prepare.as_ref().unwrap());
+    let error = sink::materialize(&dataset, &folder.stores, &folder.location("out")).await.unwrap_err();
     assert!(matches!(error, DataError::Input { .. }), "{error:?}");
     assert!(folder.stores.list(&folder.location("out")).await.unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn rows_that_are_larger_than_their_files_are_spilled_and_keep_their_order() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let text = "long ".repeat(200);
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from_iter_values(0..3000))),
         ("text", Arc::new(StringArray::from_iter_values((0..3000).map(|_| &text)))),
     ];
     write_parquet(&folder.path("t.parquet"), &RecordBatch::try_from_iter(columns).unwrap(), 500);
-    let dataset = ready(&folder, &folder.job("t.parquet", json!({"shard_rows": 64}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"shard_rows": 64}))).await;
     assert!(dataset.files[0].size < 100_000);
     let mut found = Vec::new();
     for (bucket, spilled) in [(1 << 30, false), (100_000, true)] {
         let area = folder.location(&format!("area/{bucket}"));
-        let written = sink::materialise_in(&dataset, &folder.stores, &area, bucket).await.unwrap();
+        let written = sink::materialize_with_bucket_size(&dataset, &folder.stores, &area, bucket).await.unwrap();
         assert_eq!(written.files.len() > 1, spilled);
         found.push(read_all(&written, &folder.stores).await);
     }
@@ -400,7 +408,7 @@ async fn rows_that_are_larger_than_their_files_are_spilled_and_keep_their_order(
     // With many small values in a tiny file, the row count determines the initial number of buckets.
     let ones: ArrayRef = Arc::new(Int64Array::from_iter_values((0..20_000).map(|i| i / 10_000)));
     write_parquet(&folder.path("u.parquet"), &RecordBatch::try_from_iter([("one", ones)]).unwrap(), 20_000);
-    let dataset = ready(&folder, &folder.job("u.parquet", json!({}))).await;
-    let written = sink::materialise_in(&dataset, &folder.stores, &folder.location("area/u"), 50_000).await.unwrap();
+    let dataset = prepare_dataset(&folder, &folder.job("u.parquet", json!({}))).await;
+    let written = sink::materialize_with_bucket_size(&dataset, &folder.stores, &folder.location("area/u"), 50_000).await.unwrap();
     assert_eq!((written.rows(), written.files.len()), (20_000, 2));
 }

@@ -6,19 +6,19 @@ mod checks;
 
 use std::sync::Arc;
 
-use crate::fitting::{encode, errors, fit, job, measure, session, shards};
+use crate::fitting::{encode, errors, fit, job, run_request, session, shards};
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray,
 };
 use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
-use checks::wrong_checks;
+use checks::check_errors;
 use serde_json::{Value, json};
-use sheaf_dataflow::features::{FitError, Op};
-use sheaf_dataflow::pipeline::{Fitting, Pipeline, profile_warnings};
-use sheaf_dataflow::view::{Source, View};
+use sheaf_dataflow::features::{FeatureOp, FitError};
+use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter, profile_warnings};
+use sheaf_dataflow::view::{EncodingSpec, OutputSource};
 use sheaf_job::Job;
-use sheaf_learn::shard::{Column, FeatureKind, Segment};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, FeatureKind};
 
 const ROWS: usize = 400;
 
@@ -54,38 +54,38 @@ fn batch() -> RecordBatch {
 }
 
 fn logistic(parts: Value) -> Job {
-    let mut whole = json!({"columns": {"target": "y"}, "train": {"algorithm": "logistic_regression"}});
-    whole.as_object_mut().unwrap().extend(parts.as_object().unwrap().clone());
-    job(whole)
+    let mut document = json!({"columns": {"target": "y"}, "train": {"algorithm": "logistic_regression"}});
+    document.as_object_mut().unwrap().extend(parts.as_object().unwrap().clone());
+    job(document)
 }
 
-fn numbers(column: &Column) -> Vec<f64> {
+fn numbers(column: &EncodedColumn) -> Vec<f64> {
     match column {
-        Column::F32(v) => v.iter().map(|v| f64::from(*v)).collect(),
-        Column::F64(v) => v.to_vec(),
+        EncodedColumn::F32(v) => v.iter().map(|v| f64::from(*v)).collect(),
+        EncodedColumn::F64(v) => v.to_vec(),
         other => panic!("{other:?}"),
     }
 }
 
 /// Returns a job that applies `features` and then keeps only the columns `keep`.
-fn kept(features: Value, keep: &[&str]) -> Job {
+fn job_keeping(features: Value, keep: &[&str]) -> Job {
     let mut features = features;
     features.as_array_mut().unwrap().push(json!({"keep": {"columns": keep}}));
     logistic(json!({"features": features, "split": {"by": "random", "test": 0.25, "validation": 0.1}}))
 }
 
-fn fitted(job: &Job) -> (Pipeline, Vec<String>, Vec<String>) {
+fn fitted(job: &Job) -> (FeaturePipeline, Vec<String>, Vec<String>) {
     fit(job, &batch(), 64).unwrap()
 }
 
 /// Asserts that a job with these features has exactly the `expected` validation errors.
 fn check(features: Value, expected: &[&str]) {
-    let found = errors(&kept(features, &["age"]), &batch());
+    let found = errors(&job_keeping(features, &["age"]), &batch());
     assert_eq!(found, expected);
 }
 
 #[test]
-fn steps_see_what_earlier_ones_made() {
+fn steps_read_the_output_of_earlier_steps() {
     let features = json!([
         {"sql": {"expressions": [["twice", "amount * 2"], ["log_age", "ln(age + 1)"]]}},
         {"impute": {"columns": ["twice"], "strategy": "median", "indicator": true}},
@@ -93,7 +93,7 @@ fn steps_see_what_earlier_ones_made() {
         {"one_hot": {"columns": ["city"], "drop_first": true}},
         {"rename": {"names": [["twice", "double"]]}},
     ]);
-    let job = kept(features, &["double", "twice_missing", "log_age", "city"]);
+    let job = job_keeping(features, &["double", "twice_missing", "log_age", "city"]);
     let (pipeline, warnings, labels) = fitted(&job);
     assert_eq!(labels, ["check target y", "fit impute (median) twice; one_hot city", "fit standardize twice, log_age"]);
     assert_eq!(warnings, Vec::<String>::new());
@@ -109,31 +109,31 @@ fn steps_see_what_earlier_ones_made() {
     let FeatureKind::Numeric { shift, scale } = pipeline.schema.features[1].kind else { panic!() };
     assert!(shift > 0.0 && scale > 0.0);
 
-    let view = View::features(&job, &pipeline);
+    let view = EncodingSpec::features(&job, &pipeline);
     assert_eq!(view.inputs(), ["age", "amount", "city", "y"]);
     let batch = batch();
     let encoded = encode(&view, &shards(&batch, ROWS)).unwrap();
     let shard = &encoded[0];
     assert_eq!((shard.rows, shard.bounds[3]), (ROWS, ROWS));
     // After standardization, the training rows have mean 0 and variance 1.
-    let rows = shard.range(Segment::Train);
+    let rows = shard.range(DataSplit::Train);
     let values: Vec<f64> = numbers(&shard.columns[1])[rows].iter().map(|x| (x - shift) * scale).collect();
     let mean = values.iter().sum::<f64>() / values.len() as f64;
     let variance = values.iter().map(|v| (v - mean) * (v - mean)).sum::<f64>() / values.len() as f64;
     assert!(mean.abs() < 1e-12 && (variance - 1.0).abs() < 1e-12, "{mean} {variance}");
     // Raw doubled amounts round-trip through f32; logarithms do not.
-    assert!(matches!(shard.columns[1], Column::F32(_)) && matches!(shard.columns[2], Column::F64(_)));
+    assert!(matches!(shard.columns[1], EncodedColumn::F32(_)) && matches!(shard.columns[2], EncodedColumn::F64(_)));
     assert_eq!(numbers(&shard.columns[3]).iter().sum::<f64>(), ROWS.div_ceil(7) as f64);
 }
 
 #[test]
-fn only_training_rows_shape_features() {
+fn steps_are_fitted_on_training_rows_only() {
     let features = json!([
         {"impute": {"columns": ["amount"], "strategy": "mean"}},
         {"standardize": {"columns": ["age", "amount"]}},
         {"one_hot": {"columns": ["city"]}},
     ]);
-    let mut job = kept(features, &["age", "amount", "city"]);
+    let mut job = job_keeping(features, &["age", "amount", "city"]);
     job.split = serde_json::from_value(json!({"by": "column", "column": "part"})).unwrap();
     let batch = batch();
     let (before, _, labels) = fit(&job, &batch, 64).unwrap();
@@ -152,11 +152,11 @@ fn only_training_rows_shape_features() {
     let (after, _, _) = fit(&job, &changed, 64).unwrap();
     assert_eq!(before, after);
 
-    let compiled = View::features(&job, &after).compile(changed.schema(), &session()).unwrap();
+    let compiled = EncodingSpec::features(&job, &after).compile(changed.schema(), &session()).unwrap();
     let shard = compiled.encode(&shards(&changed, ROWS)[0]).unwrap();
     assert_eq!(shard.bounds, [0, ROWS / 2, ROWS * 3 / 4, ROWS]);
     assert_eq!(compiled.unknown_categories(), [("city".to_string(), ROWS as u64 / 2)].into());
-    let Column::Code(codes) = &shard.columns[2] else { panic!("{:?}", shard.columns) };
+    let EncodedColumn::Code(codes) = &shard.columns[2] else { panic!("{:?}", shard.columns) };
     assert!(codes[ROWS / 2..].iter().all(|c| *c == u32::MAX));
 }
 
@@ -167,16 +167,16 @@ fn shards_hold_the_same_rows_at_any_size() {
         {"hash": {"columns": ["city", "merchant"], "size": 32, "output": "h"}},
         {"date_parts": {"columns": ["at"], "parts": ["hour", "is_weekend"]}},
     ]);
-    let job = kept(features, &["amount", "h", "at_hour", "at_is_weekend"]);
+    let job = job_keeping(features, &["amount", "h", "at_hour", "at_is_weekend"]);
     let batch = batch();
     let (pipeline, _, _) = fit(&job, &batch, 64).unwrap();
     let rows_of = |size: usize| {
-        let encoded = encode(&View::features(&job, &pipeline), &shards(&batch, size)).unwrap();
-        let mut rows: Vec<(Segment, String)> = Vec::new();
+        let encoded = encode(&EncodingSpec::features(&job, &pipeline), &shards(&batch, size)).unwrap();
+        let mut rows: Vec<(DataSplit, String)> = Vec::new();
         for shard in &encoded {
-            for (segment, i) in Segment::ALL.into_iter().flat_map(|s| shard.range(s).map(move |i| (s, i))) {
+            for (segment, i) in DataSplit::ALL.into_iter().flat_map(|s| shard.range(s).map(move |i| (s, i))) {
                 let cells = shard.columns.iter().map(|c| match c {
-                    Column::Sparse { .. } | Column::Packed { .. } => format!("{:?}", c.entries(i)),
+                    EncodedColumn::Sparse { .. } | EncodedColumn::Packed { .. } => format!("{:?}", c.entries(i)),
                     other => format!("{}", other.number(i).unwrap()),
                 });
                 rows.push((segment, format!("{:?} {}", cells.collect::<Vec<_>>(), shard.target.as_ref().unwrap()[i])));
@@ -191,28 +191,28 @@ fn shards_hold_the_same_rows_at_any_size() {
 }
 
 #[test]
-fn a_pipeline_does_not_depend_on_the_split_of_exact_statistics() {
+fn exact_statistics_do_not_depend_on_shard_size() {
     let features = json!([
         {"impute": {"columns": ["amount"], "strategy": "median"}},
         {"min_max": {"columns": ["amount", "age", "price"]}},
         {"one_hot": {"columns": ["*"]}},
     ]);
-    let job = kept(features, &["amount", "age", "price", "city", "member"]);
+    let job = job_keeping(features, &["amount", "age", "price", "city", "member"]);
     let (a, _, _) = fit(&job, &batch(), 64).unwrap();
     let (b, _, _) = fit(&job, &batch(), 1000).unwrap();
     assert_eq!(a, b);
     let text = serde_json::to_string(&a).unwrap();
-    assert_eq!(serde_json::from_str::<Pipeline>(&text).unwrap(), a);
+    assert_eq!(serde_json::from_str::<FeaturePipeline>(&text).unwrap(), a);
 }
 
 #[test]
 fn constants_become_zero_with_a_warning() {
     for step in ["standardize", "min_max"] {
-        let job = kept(json!([{step: {"columns": ["constant"]}}]), &["constant", "age"]);
+        let job = job_keeping(json!([{step: {"columns": ["constant"]}}]), &["constant", "age"]);
         let (pipeline, warnings, _) = fitted(&job);
         assert_eq!(
             warnings,
-            [format!("features[0].{step}: column `constant` is constant in the training rows; as a feature it is 0")]
+            [format!("features[0].{step}: column `constant` is constant in the training rows and is scaled to 0")]
         );
         let constant = pipeline.schema.features.iter().find(|f| f.name == "constant").unwrap();
         assert_eq!(constant.kind, FeatureKind::Numeric { shift: 0.1, scale: 0.0 });
@@ -225,11 +225,11 @@ fn imputation_keeps_types_and_takes_the_smallest_of_ties() {
         {"impute": {"columns": ["city", "merchant", "member", "born", "at"], "strategy": "most_frequent"}},
         {"one_hot": {"columns": ["merchant", "member", "born"]}},
     ]);
-    let (pipeline, _, _) = fitted(&kept(features, &["merchant", "age"]));
-    let Op::Fill(fill) = &pipeline.steps[0].ops[0] else { panic!() };
+    let (pipeline, _, _) = fitted(&job_keeping(features, &["merchant", "age"]));
+    let FeatureOp::Fill(fill) = &pipeline.steps[0].ops[0] else { panic!() };
     assert_eq!((fill.column.as_str(), fill.data_type.name().as_str()), ("merchant", "int64"));
     let error =
-        fit(&kept(json!([{"impute": {"columns": ["empty"], "strategy": "mean"}}]), &["empty"]), &batch(), 64).unwrap_err();
+        fit(&job_keeping(json!([{"impute": {"columns": ["empty"], "strategy": "mean"}}]), &["empty"]), &batch(), 64).unwrap_err();
     assert!(error.to_string().contains("column `empty` has no value in any training row"), "{error}");
 }
 
@@ -240,9 +240,9 @@ fn affine_steps_that_are_read_later_are_applied() {
         {"sql": {"expressions": [["square", "age * age"]]}},
         {"standardize": {"columns": ["age"]}},
     ]);
-    let job = kept(features, &["age", "square"]);
+    let job = job_keeping(features, &["age", "square"]);
     let (pipeline, _, _) = fitted(&job);
-    let encoded = encode(&View::features(&job, &pipeline), &shards(&batch(), ROWS)).unwrap();
+    let encoded = encode(&EncodingSpec::features(&job, &pipeline), &shards(&batch(), ROWS)).unwrap();
     let age = numbers(&encoded[0].columns[0]);
     let highest = age.iter().copied().fold(0.0, f64::max);
     assert!(age.iter().all(|a| *a >= 0.0) && (highest - 1.0).abs() < 1e-15);
@@ -250,8 +250,8 @@ fn affine_steps_that_are_read_later_are_applied() {
     assert!(age.iter().zip(&square).all(|(a, s)| a * a == *s));
     let FeatureKind::Numeric { shift, scale } = pipeline.schema.features[0].kind else { panic!() };
     // Applying the folded transform to the stored column equals applying all steps.
-    let mut eager = View::features(&job, &pipeline);
-    eager.outputs[0].source = Source::Number("age".into());
+    let mut eager = EncodingSpec::features(&job, &pipeline);
+    eager.outputs[0].source = OutputSource::Number("age".into());
     let applied = numbers(&encode(&eager, &shards(&batch(), ROWS)).unwrap()[0].columns[0]);
     assert!(shift != 0.0 && age.iter().zip(&applied).all(|(a, b)| ((a - shift) * scale - b).abs() < 1e-12));
 }
@@ -263,10 +263,10 @@ fn names_can_be_swapped_and_used_again() {
         {"drop": {"columns": ["price"]}},
         {"sql": {"expressions": [["price", "age * 10"]]}},
     ]);
-    let job = kept(features, &["price", "age"]);
+    let job = job_keeping(features, &["price", "age"]);
     let (pipeline, _, _) = fitted(&job);
     assert_eq!(pipeline.inputs, [("price".to_string(), "decimal(10,2)".to_string())]);
-    let encoded = encode(&View::features(&job, &pipeline), &shards(&batch(), 5)).unwrap();
+    let encoded = encode(&EncodingSpec::features(&job, &pipeline), &shards(&batch(), 5)).unwrap();
     let order: Vec<f64> = numbers(&encoded[0].columns[0]);
     let mut sorted = order.clone();
     sorted.sort_by(f64::total_cmp);
@@ -274,20 +274,22 @@ fn names_can_be_swapped_and_used_again() {
 }
 
 #[test]
-fn sql_is_row_wise_and_bound() {
-    let mut ok = kept(json!([{"sql": {"expressions": [["late", "CASE WHEN at >= $since THEN 1 ELSE 0 END"]]}}]), &["late"]);
+fn sql_steps_bind_parameters_and_must_be_row_wise() {
+    let mut ok =
+        job_keeping(json!([{"sql": {"expressions": [["late", "CASE WHEN at >= $since THEN 1 ELSE 0 END"]]}}]), &["late"]);
     ok.params.insert("since".into(), serde_json::from_value(json!({"timestamp": "1970-01-02T00:00:00"})).unwrap());
     let (pipeline, _, _) = fitted(&ok);
-    let encoded = encode(&View::features(&ok, &pipeline), &shards(&batch(), ROWS)).unwrap();
+    let encoded = encode(&EncodingSpec::features(&ok, &pipeline), &shards(&batch(), ROWS)).unwrap();
     assert_eq!(numbers(&encoded[0].columns[0]).iter().sum::<f64>(), (ROWS - 24) as f64);
 
-    let refused =
-        |expression: &str| errors(&kept(json!([{"sql": {"expressions": [["x", expression]]}}]), &["age"]), &batch()).join("\n");
+    let refused = |expression: &str| {
+        errors(&job_keeping(json!([{"sql": {"expressions": [["x", expression]]}}]), &["age"]), &batch()).join("\n")
+    };
     for (expression, part) in [
         ("sum(age)", "features[0].sql.x: aggregate `sum` in a feature expression"),
         ("row_number() over ()", "window function `row_number`"),
         ("(SELECT 1)", "subquery in a feature expression"),
-        ("random()", "random() gives other values"),
+        ("random()", "random() is nondeterministic"),
         ("now()", "`now()` in a feature expression"),
         ("current_date", "in a feature expression"),
         ("aeg + 1", "column `aeg` not found in `aeg + 1`\n  hint: did you mean `age`?"),
@@ -303,16 +305,18 @@ fn sql_is_row_wise_and_bound() {
 }
 
 #[test]
-fn a_failing_expression_is_named() {
-    let job =
-        kept(json!([{"sql": {"expressions": [["n", "CAST(city AS BIGINT)"]]}}, {"standardize": {"columns": ["n"]}}]), &["n"]);
+fn error_names_the_failing_expression() {
+    let job = job_keeping(
+        json!([{"sql": {"expressions": [["n", "CAST(city AS BIGINT)"]]}}, {"standardize": {"columns": ["n"]}}]),
+        &["n"],
+    );
     let error = fit(&job, &batch(), 64).unwrap_err();
     assert!(matches!(error, FitError::Expression { .. }), "{error}");
     assert!(error.to_string().starts_with("`CAST(city AS BIGINT)` failed"), "{error}");
 }
 
 #[test]
-fn steps_are_validated_as_a_whole() {
+fn all_step_errors_are_reported_together() {
     check(
         json!([
             {"standardize": {"columns": ["amuont"]}},
@@ -323,18 +327,21 @@ fn steps_are_validated_as_a_whole() {
         ]),
         &[
             "features[0].standardize.columns: column `amuont` not found\n  hint: did you mean `amount`?",
-            "features[1].one_hot.columns: column `amount` is float64; this takes text, bool, integer and date columns\n  hint: leave it out, or cast it in a sql step before",
-            "features[2].impute.columns: column `city` is utf8; this takes numeric columns\n  hint: leave it out, or cast it in a sql step before",
-            "features[3].date_parts.parts: `born` is a date and has no hour\n  hint: remove the part, or name timestamps only",
-            "features[4].hash.size: 0 slots\n  hint: 1 to 16777216; a power of two spreads best",
-            "features[4].hash.output: the step makes `age`, but such a column is already there, or the name is empty\n  hint: choose another name",
+            "features[1].one_hot.columns: column `amount` is float64, but this step requires string, boolean, integer or \
+             date columns\n  hint: remove it from the step, or cast it in an earlier sql step",
+            "features[2].impute.columns: column `city` is utf8, but this step requires numeric columns\n  hint: remove it \
+             from the step, or cast it in an earlier sql step",
+            "features[3].date_parts.parts: `born` is a date and has no hour\n  hint: remove the part, or list only \
+             timestamp columns",
+            "features[4].hash.size: invalid number of hash buckets: 0\n  hint: use 1 to 16777216; a power of two \
+             distributes values best",
+            "features[4].hash.output: output column `age` already exists, or the name is empty\n  hint: choose another name",
         ],
     );
     check(
         json!([{"standardize": {"columns": ["y"]}}]),
-        &[
-            "features[0].standardize.columns: column `y` has the role target and is no feature\n  hint: a role column is never a feature; name feature columns only, or make a new column in a sql step",
-        ],
+        &["features[0].standardize.columns: column `y` has the role target and cannot be used as a feature\n  hint: \
+             list only feature columns, or derive a new column from it in a sql step"],
     );
     check(
         json!([{"drop": {"columns": ["price"]}}, {"standardize": {"columns": ["price"]}}]),
@@ -342,34 +349,39 @@ fn steps_are_validated_as_a_whole() {
     );
     check(
         json!([{"one_hot": {"columns": ["city"]}}, {"sql": {"expressions": [["c", "upper(city)"]]}}]),
-        &[
-            "features[1].sql.c: column `city` is one-hot encoded and cannot be read by an expression\n  hint: move the expression before the step that encodes it",
-        ],
+        &["features[1].sql.c: column `city` is one-hot encoded and cannot be read by an expression\n  hint: move the \
+             expression before the step that encodes it"],
     );
     check(
         json!([{"impute": {"columns": ["amount"], "strategy": "constant"}}]),
-        &["features[0].impute.fill_value: the strategy constant needs a value\n  hint: fill_value: 0"],
+        &["features[0].impute.fill_value: `strategy: constant` requires a fill value\n  hint: fill_value: 0"],
     );
 }
 
 #[test]
-fn what_no_learner_takes_is_an_error() {
+fn unencoded_columns_are_rejected() {
     let found = errors(&logistic(json!({"columns": {"target": "y", "categorical": ["merchant"]}})), &batch());
     assert_eq!(
         found,
         [
-            "features: column `merchant` is categorical, which logistic_regression cannot take\n  hint: its integers are codes: encode it with one_hot or hash, or drop it",
-            "features: column `city` is utf8, which logistic_regression cannot take\n  hint: encode it with one_hot or hash, list it in columns.ignore, or drop it",
-            "features: column `at` is timestamp, which logistic_regression cannot take\n  hint: take it apart with date_parts, list it in columns.ignore, or drop it",
-            "features: column `born` is date, which logistic_regression cannot take\n  hint: take it apart with date_parts, list it in columns.ignore, or drop it",
-            "features: column `part` is utf8, which logistic_regression cannot take\n  hint: encode it with one_hot or hash, list it in columns.ignore, or drop it",
-            "features: column `label` is utf8, which logistic_regression cannot take\n  hint: encode it with one_hot or hash, list it in columns.ignore, or drop it",
+            "features: column `merchant` is categorical, which logistic_regression does not support\n  hint: its integers \
+             are category codes: encode it with one_hot or hash, or drop it",
+            "features: column `city` is utf8, which logistic_regression does not support\n  hint: encode it with one_hot \
+             or hash, list it in columns.ignore, or drop it",
+            "features: column `at` is timestamp, which logistic_regression does not support\n  hint: extract features \
+             from it with date_parts, list it in columns.ignore, or drop it",
+            "features: column `born` is date, which logistic_regression does not support\n  hint: extract features from \
+             it with date_parts, list it in columns.ignore, or drop it",
+            "features: column `part` is utf8, which logistic_regression does not support\n  hint: encode it with one_hot \
+             or hash, list it in columns.ignore, or drop it",
+            "features: column `label` is utf8, which logistic_regression does not support\n  hint: encode it with one_hot \
+             or hash, list it in columns.ignore, or drop it",
         ]
     );
 }
 
 #[test]
-fn roles_clash_with_a_message() {
+fn invalid_roles_are_reported() {
     let roles =
         |columns: Value| errors(&logistic(json!({"columns": columns, "features": [{"keep": {"columns": ["age"]}}]})), &batch());
     assert_eq!(
@@ -381,21 +393,16 @@ fn roles_clash_with_a_message() {
         ["columns.weight: column `city` is utf8; the weight must be numeric\n  hint: cast it in `prepare`"]
     );
     assert_eq!(roles(json!({"target": "yy"})), ["columns.target: column `yy` not found\n  hint: did you mean `y`?"]);
-    assert_eq!(
-        roles(json!({})),
-        ["columns.target: logistic_regression needs a target\n  hint: name the column to predict"]
-    );
+    assert_eq!(roles(json!({})), ["columns.target: logistic_regression needs a target\n  hint: name the column to predict"]);
     assert_eq!(
         roles(json!({"target": "at"})),
-        [
-            "columns.target: column `at` is timestamp; the target of logistic_regression must be text, bool or numeric\n  hint: cast it in `prepare`, or name another column"
-        ]
+        ["columns.target: column `at` is timestamp; the target of logistic_regression must be text, bool or numeric\n  \
+             hint: cast it in `prepare`, or name another column"]
     );
     assert_eq!(
         roles(json!({"target": "y", "categorical": ["amount"]})),
-        [
-            "columns.categorical[0]: column `amount` is float64; only integer columns can be marked as categorical\n  hint: cast it in `prepare`, or remove it from the list"
-        ]
+        ["columns.categorical[0]: column `amount` is float64; only integer columns can be marked as categorical\n  \
+             hint: cast it in `prepare`, or remove it from the list"]
     );
     assert_eq!(
         roles(json!({"target": "y", "key": "id".split(' ').collect::<Vec<_>>(), "group": "id", "time": "at", "ignore": ["id"]})),
@@ -404,7 +411,7 @@ fn roles_clash_with_a_message() {
 }
 
 #[test]
-fn targets_are_judged_before_features() {
+fn targets_are_validated_before_fitting() {
     let of = |columns: Value, algorithm: &str, batch: &RecordBatch| {
         let parts = json!({"columns": columns, "train": {"algorithm": algorithm}, "features": [{"keep": {"columns": ["age"]}}]});
         fit(&job(parts), batch, 64).map(|(p, w, _)| (p.target.unwrap(), w)).map_err(|e| e.to_string())
@@ -415,7 +422,10 @@ fn targets_are_judged_before_features() {
     let error = of(json!({"target": "label"}), "logistic_regression", &batch).unwrap_err();
     assert!(error.contains("columns.positive: target `label` has the values `bad` and `good`"), "{error}");
     let error = of(json!({"target": "merchant"}), "logistic_regression", &batch).unwrap_err();
-    assert!(error.contains("target `merchant` has 5 values, but binary classification needs two; set `task: multiclass`"), "{error}");
+    assert!(
+        error.contains("target `merchant` has 5 values, but binary classification needs two; set `task: multiclass`"),
+        "{error}"
+    );
     let error = of(json!({"target": "constant"}), "logistic_regression", &batch).unwrap_err();
     assert!(error.contains("target `constant` has the single class `0.1` in all 400 rows"), "{error}");
     let error = of(json!({"target": "amount"}), "linear_regression", &batch).unwrap_err();
@@ -429,7 +439,7 @@ fn targets_are_judged_before_features() {
 }
 
 #[test]
-fn a_strange_split_value_ends_the_fit() {
+fn unknown_split_value_fails_the_fit() {
     let parts =
         json!({"split": {"by": "column", "column": "part", "test": "holdout"}, "features": [{"keep": {"columns": ["age"]}}]});
     let error = fit(&logistic(parts), &batch(), 64).unwrap_err().to_string();
@@ -448,7 +458,7 @@ fn weight_offset_and_ids_follow_the_rows() {
     });
     let job = logistic(parts);
     let (pipeline, _, _) = fitted(&job);
-    let mut view = View::features(&job, &pipeline);
+    let mut view = EncodingSpec::features(&job, &pipeline);
     view.row_ids = sheaf_dataflow::view::RowIds::OfRows;
     let prepared = shards(&batch(), 100);
     let encoded = encode(&view, &prepared).unwrap();
@@ -474,7 +484,7 @@ fn column_uses_are_explained() {
     });
     let mut fields = batch().schema().fields().to_vec();
     fields.push(Arc::new(Field::new("__index_level_0__", DataType::Int64, true)));
-    let fitting = Fitting::new(&logistic(parts), &Schema::new(fields)).unwrap();
+    let fitting = PipelineFitter::new(&logistic(parts), &Schema::new(fields)).unwrap();
     let roles = fitting.roles();
     let of = |name: &str| roles.iter().find(|r| r.name == name).map(|r| (r.role.as_str(), r.used, r.why.as_str())).unwrap();
     assert_eq!(of("y"), ("target", true, "target of logistic_regression"));
@@ -489,26 +499,26 @@ fn column_uses_are_explained() {
 }
 
 #[test]
-fn the_profile_finds_columns_that_count_rows() {
-    let job = kept(json!([]), &["id", "age"]);
+fn profile_detects_row_number_columns() {
+    let job = job_keeping(json!([]), &["id", "age"]);
     let (pipeline, warnings, _) = fitted(&job);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].starts_with("feature `id` looks like an identifier"));
     let request = sheaf_dataflow::profile::request(&job, &batch().schema(), ROWS as u64);
-    let profile = measure(&request, &shards(&batch(), 64)).unwrap();
+    let profile = run_request(&request, &shards(&batch(), 64)).unwrap();
     let found = profile_warnings(&pipeline, &profile).unwrap();
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("feature `id` looks like a row number"));
 }
 
 #[test]
-fn long_operator_chains_in_expressions_and_conditions_are_refused() {
+fn long_operator_chains_in_expressions_and_predicates_are_rejected() {
     let long = format!("amount{}", " + 1".repeat(3000));
     let found = errors(&logistic(json!({"features": [{"sql": {"expressions": [["x", long]]}}]})), &batch());
     assert!(found.iter().any(|e| e.contains("too many operators in one SQL text (3000, at most 250)")), "{found:?}");
     let condition = format!("amount > 0{}", " OR amount > 1".repeat(3000));
     let check = json!({"name": "c", "severity": "warn", "rule": {"not_null": {"columns": ["amount"]}}, "where": condition});
-    let found = wrong_checks(&job(json!({"checks": [check]})));
+    let found = check_errors(&job(json!({"checks": [check]})));
     assert!(found[0].contains("too many operators"), "{found:?}");
     let short = format!("amount{}", " + 1".repeat(250));
     let fits = logistic(json!({"features": [{"sql": {"expressions": [["x", short]]}}, {"drop": {"columns": ["*"]}}]}));
@@ -516,7 +526,7 @@ fn long_operator_chains_in_expressions_and_conditions_are_refused() {
 }
 
 #[test]
-fn nulls_in_the_key_are_refused_before_a_split_is_drawn_by_it() {
+fn null_keys_are_rejected_for_a_random_split() {
     let keyed = |key: &[&str], split: Value| {
         let mut parts = json!({
             "columns": {"target": "y", "key": key},

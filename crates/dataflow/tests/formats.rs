@@ -13,29 +13,29 @@ use arrow::util::pretty::pretty_format_batches;
 use arrow_avro::writer::AvroWriter;
 use futures::TryStreamExt;
 use serde_json::{Value, json};
-use sheaf_dataflow::delta::PartitionBuffer;
-use sheaf_dataflow::delta::write::{self, Added, Addition};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::inspect::inspect;
+use sheaf_dataflow::inspect::inspect_table;
 use sheaf_dataflow::plan::plan;
-use sheaf_dataflow::query::local::{Local, LocalOptions};
+use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
-use sheaf_dataflow::reading;
-use sheaf_job::{ErrorKind, Format, Job, Mode, Table};
+use sheaf_dataflow::read_options;
+use sheaf_formats::delta::PartitionBuffer;
+use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};
+use sheaf_job::{ErrorKind, Job, TableFormat, TableSpec, WriteMode};
+use sheaf_storage::error::DataError;
 use tokio::sync::watch;
 
-use crate::support::{self, Folder, NOW_NS, write_parquet};
+use crate::support::{self, NOW_NS, TestDirectory, write_parquet};
 
-fn question(folder: &Folder, path: &str, sql: &str) -> (Local, QueryRequest) {
+fn query_request(folder: &TestDirectory, path: &str, sql: &str) -> (LocalQueryRunner, QueryRequest) {
     let options = LocalOptions { partitions: NonZeroUsize::new(2).unwrap(), memory_bytes: None };
-    let tables = vec![Table::at("t", folder.location(path))];
+    let tables = vec![TableSpec::from_path("t", folder.location(path))];
     let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, stop_after: None, partitions: None };
-    (Local::new(folder.stores.clone(), options), request)
+    (LocalQueryRunner::new(folder.stores.clone(), options), request)
 }
 
-async fn ask(folder: &Folder, path: &str, sql: &str) -> Result<String, DataError> {
-    let (local, request) = question(folder, path, sql);
-    let (progress, _told) = watch::channel(QueryProgress::default());
+async fn run_query(folder: &TestDirectory, path: &str, sql: &str) -> Result<String, DataError> {
+    let (local, request) = query_request(folder, path, sql);
+    let (progress, _receiver) = watch::channel(QueryProgress::default());
     let found = local.run(request, progress).await?;
     let batches: Vec<_> = found.rows.try_collect().await?;
     Ok(pretty_format_batches(&batches).unwrap().to_string())
@@ -55,7 +55,7 @@ fn batch(from: i64, rows: i64) -> RecordBatch {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_has_the_same_rows_in_every_format() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let rows = [batch(0, 9000), batch(9000, 500)];
     let create = |name: &str| File::create(folder.path(name)).unwrap();
     write_parquet(&folder.path("t.parquet"), &arrow::compute::concat_batches(&rows[0].schema(), &rows).unwrap(), 4000);
@@ -76,65 +76,68 @@ async fn a_table_has_the_same_rows_in_every_format() {
     file.finish().unwrap();
     stream.finish().unwrap();
     avro.finish().unwrap();
-    let sql = "SELECT count(*) AS n, sum(id) AS s, sum(x) AS x, count(name) AS m, min(name) AS a, max(day) AS d, sum(CASE WHEN flag THEN id END) AS f FROM t";
+    let sql = "SELECT count(*) AS n, sum(id) AS s, sum(x) AS x, count(name) AS m, min(name) AS a, max(day) AS d, sum(CASE WHEN \
+         flag THEN id END) AS f FROM t";
     let some = "SELECT day, name, x FROM t WHERE id % 999 = 1 ORDER BY id";
-    let expected = (ask(&folder, "t.parquet", sql).await.unwrap(), ask(&folder, "t.parquet", some).await.unwrap());
+    let expected = (run_query(&folder, "t.parquet", sql).await.unwrap(), run_query(&folder, "t.parquet", some).await.unwrap());
     assert!(expected.0.contains("| 9500 |") && expected.1.lines().count() > 10, "{expected:?}");
     for (name, format) in [
-        ("t.jsonl", Format::Json),
-        ("t.json", Format::Json),
-        ("t.feather", Format::Arrow),
-        ("t.arrow", Format::Arrow),
-        ("t.avro", Format::Avro),
+        ("t.jsonl", TableFormat::Json),
+        ("t.json", TableFormat::Json),
+        ("t.feather", TableFormat::Arrow),
+        ("t.arrow", TableFormat::Arrow),
+        ("t.avro", TableFormat::Avro),
     ] {
-        let found = (ask(&folder, name, sql).await.unwrap(), ask(&folder, name, some).await.unwrap());
+        let found = (run_query(&folder, name, sql).await.unwrap(), run_query(&folder, name, some).await.unwrap());
         assert_eq!(found, expected, "{name}");
-        let info = inspect(&folder.stores, &Table::at("t", folder.location(name))).await.unwrap();
+        let info = inspect_table(&folder.stores, &TableSpec::from_path("t", folder.location(name))).await.unwrap();
         assert_eq!((info.format, info.rows, info.columns.len()), (format, 9500, 5), "{name}");
     }
 }
 
 #[tokio::test]
-async fn values_of_all_records_say_the_type_of_a_column() {
-    let folder = Folder::new();
+async fn json_types_are_inferred_from_all_records() {
+    let folder = TestDirectory::new();
     fs::create_dir(folder.path("t")).unwrap();
     fs::write(folder.path("t/1.json"), "{\"n\": 1, \"zip\": \"01234\", \"at\": \"2026-01-05T10:00:00Z\", \"mixed\": 1}\n")
         .unwrap();
     fs::write(folder.path("t/2.json"), "[{\"n\": 2.5, \"zip\": \"99\", \"mixed\": \"NA\", \"late\": {\"tags\": [1, \"x\"]}}]")
         .unwrap();
     fs::write(folder.path("t/3.json"), "").unwrap();
-    let info = inspect(&folder.stores, &Table::at("t", folder.location("t"))).await.unwrap();
+    let info = inspect_table(&folder.stores, &TableSpec::from_path("t", folder.location("t"))).await.unwrap();
     let columns: Vec<_> = info.columns.iter().map(|column| format!("{} {}", column.name, column.kind)).collect();
     assert_eq!(columns, ["n float64", "zip utf8", "at timestamp", "mixed int64", "late_tags utf8"]);
-    let found = ask(&folder, "t", "SELECT sum(n) AS n, max(late_tags) AS l, count(mixed) AS m FROM t").await.unwrap();
+    let found = run_query(&folder, "t", "SELECT sum(n) AS n, max(late_tags) AS l, count(mixed) AS m FROM t").await.unwrap();
     assert!(found.contains("| 3.5 | [1, \"x\"] | 1 |"), "{found}");
     // A declared schema applies to untyped formats. It cannot cast a column of a typed format.
-    let declared =
-        |path: &str| Table { schema: [("id".to_owned(), "utf8".to_owned())].into(), ..Table::at("t", folder.location(path)) };
+    let declared = |path: &str| TableSpec {
+        schema: [("id".to_owned(), "utf8".to_owned())].into(),
+        ..TableSpec::from_path("t", folder.location(path))
+    };
     fs::write(folder.path("id.json"), "{\"id\": 7}").unwrap();
-    assert_eq!(inspect(&folder.stores, &declared("id.json")).await.unwrap().columns[0].kind, "utf8");
+    assert_eq!(inspect_table(&folder.stores, &declared("id.json")).await.unwrap().columns[0].kind, "utf8");
     let mut typed = StreamWriter::try_new(File::create(folder.path("id.arrow")).unwrap(), &batch(0, 1).schema()).unwrap();
     typed.write(&batch(0, 1)).unwrap();
     typed.finish().unwrap();
-    let error = inspect(&folder.stores, &declared("id.arrow")).await.unwrap_err().to_string();
-    assert!(error.contains("column `id` has the type of its files"), "{error}");
+    let error = inspect_table(&folder.stores, &declared("id.arrow")).await.unwrap_err().to_string();
+    assert!(error.contains("the type of column `id` is defined by the files"), "{error}");
     fs::write(folder.path("t/3.json"), "{\"n\": 1}\n{\"n\": oops}\n").unwrap();
-    let error = ask(&folder, "t", "SELECT 1 FROM t").await.unwrap_err().to_string();
+    let error = run_query(&folder, "t", "SELECT 1 FROM t").await.unwrap_err().to_string();
     assert!(error.ends_with("t/3.json: record 2: expected value"), "{error}");
 }
 
 #[tokio::test]
-async fn notes_beside_a_table_are_left_out() {
-    let folder = Folder::new();
+async fn sidecar_files_are_ignored() {
+    let folder = TestDirectory::new();
     fs::create_dir(folder.path("t")).unwrap();
     write_parquet(&folder.path("t/a.parquet"), &batch(0, 5), 5);
     fs::write(folder.path("t/schema.json"), "{\"id\": \"int64\"}").unwrap();
-    assert!(ask(&folder, "t", "SELECT count(*) AS n FROM t").await.unwrap().contains("| 5 |"));
+    assert!(run_query(&folder, "t", "SELECT count(*) AS n FROM t").await.unwrap().contains("| 5 |"));
 }
 
 #[tokio::test]
-async fn partitions_that_are_not_asked_for_are_not_read() {
-    let folder = Folder::new();
+async fn partitions_are_pruned() {
+    let folder = TestDirectory::new();
     for (path, from) in
         [("t/year=2025/m=1", 0), ("t/year=2025/m=2", 10), ("t/year=2026/m=1", 20), ("t/year=__HIVE_DEFAULT_PARTITION__/m=1", 30)]
     {
@@ -149,19 +152,19 @@ async fn partitions_that_are_not_asked_for_are_not_read() {
         ("year + id = 2025", 4, 1),
     ] {
         let sql = format!("SELECT count(*) AS n FROM t WHERE {condition}");
-        let (local, request) = question(&folder, "t", &sql);
+        let (local, request) = query_request(&folder, "t", &sql);
         let plan = local.explain(request).await.unwrap();
         assert_eq!(plan.matches("a.parquet").count(), files, "{condition}\n{plan}");
-        assert!(ask(&folder, "t", &sql).await.unwrap().contains(&format!("| {rows} ")), "{condition}");
+        assert!(run_query(&folder, "t", &sql).await.unwrap().contains(&format!("| {rows} ")), "{condition}");
     }
 }
 
 /// Encodes bytes as Z85 (ZeroMQ RFC 32), with five characters for every four bytes.
 fn z85(bytes: &[u8]) -> String {
-    const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
+    const ALPHABET: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
     let four = |four: &[u8]| {
         let number = u32::from_be_bytes(four.try_into().unwrap());
-        (0..5).rev().map(move |place| char::from(LETTERS[(number / 85u32.pow(place) % 85) as usize]))
+        (0..5).rev().map(move |place| char::from(ALPHABET[(number / 85u32.pow(place) % 85) as usize]))
     };
     bytes.chunks(4).flat_map(four).collect()
 }
@@ -177,13 +180,13 @@ fn deletion_vector(rows: &[u16]) -> Vec<u8> {
     bytes
 }
 
-fn commit(folder: &Folder, version: u32, actions: &[Value]) {
+fn commit(folder: &TestDirectory, version: u32, actions: &[Value]) {
     fs::create_dir_all(folder.path("lake/_delta_log")).unwrap();
     let mut file = File::create(folder.path(&format!("lake/_delta_log/{version:020}.json"))).unwrap();
     actions.iter().for_each(|action| writeln!(file, "{action}").unwrap());
 }
 
-fn add(folder: &Folder, path: &str, region: Option<&str>, deleted: Option<Value>) -> Value {
+fn add(folder: &TestDirectory, path: &str, region: Option<&str>, deleted: Option<Value>) -> Value {
     let size = fs::metadata(folder.path(&format!("lake/{path}"))).unwrap().len();
     json!({"add": {
         "path": path, "partitionValues": {"region": region}, "size": size, "modificationTime": 0, "dataChange": true,
@@ -192,8 +195,8 @@ fn add(folder: &Folder, path: &str, region: Option<&str>, deleted: Option<Value>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delta_table_has_the_rows_that_its_log_counts() {
-    let folder = Folder::new();
+async fn delta_table_follows_its_log() {
+    let folder = TestDirectory::new();
     fs::create_dir(folder.path("lake")).unwrap();
     for (name, from) in [("a", 0), ("b", 100), ("c", 200)] {
         write_parquet(&folder.path(&format!("lake/{name}.parquet")), &batch(from, 10), 4);
@@ -217,24 +220,26 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
     let added = [Some("north"), None, Some("south")].iter().zip(parts).map(|(region, path)| add(&folder, path, *region, None));
     commit(&folder, 0, &[vec![protocol, schema(fields, "none")], added.collect()].concat());
     let sql = "SELECT region, count(*) AS n, sum(id) AS s FROM t GROUP BY region ORDER BY region";
-    let found = ask(&folder, "lake", sql).await.unwrap();
+    let found = run_query(&folder, "lake", sql).await.unwrap();
     assert!(found.contains("| north  | 10 | 45   |") && found.contains("|        | 10 | 1045 |"), "{found}");
 
     // Remove one file, and delete rows from the other two. One deletion vector is inline in the log, and the other is
     // in a file.
-    let (inline, apart) = (deletion_vector(&[0, 9]), deletion_vector(&[1, 2, 3, 4]));
+    let (inline, external) = (deletion_vector(&[0, 9]), deletion_vector(&[1, 2, 3, 4]));
     let mut file = vec![1];
-    file.extend((apart.len() as u32).to_be_bytes());
-    file.extend(&apart);
-    file.extend(crc32(&apart).to_be_bytes());
+    file.extend((external.len() as u32).to_be_bytes());
+    file.extend(&external);
+    file.extend(crc32(&external).to_be_bytes());
     fs::write(folder.path("lake/vector.bin"), file).unwrap();
     let inline = json!({"storageType": "i", "pathOrInlineDv": z85(&inline), "sizeInBytes": inline.len(), "cardinality": 2});
     let url = format!("file://{}", folder.location("lake/vector.bin"));
-    let apart = json!({"storageType": "p", "pathOrInlineDv": url, "offset": 1, "sizeInBytes": apart.len(), "cardinality": 4});
+    let external =
+        json!({"storageType": "p", "pathOrInlineDv": url, "offset": 1, "sizeInBytes": external.len(), "cardinality": 4});
     let removed = parts.map(|path| json!({"remove": {"path": path, "dataChange": true, "deletionTimestamp": 1}}));
-    let left = [add(&folder, "a.parquet", Some("north"), Some(inline)), add(&folder, "c.parquet", Some("south"), Some(apart))];
-    commit(&folder, 1, &[removed.to_vec(), left.to_vec()].concat());
-    let found = ask(&folder, "lake", sql).await.unwrap();
+    let remaining =
+        [add(&folder, "a.parquet", Some("north"), Some(inline)), add(&folder, "c.parquet", Some("south"), Some(external))];
+    commit(&folder, 1, &[removed.to_vec(), remaining.to_vec()].concat());
+    let found = run_query(&folder, "lake", sql).await.unwrap();
     assert!(
         found.contains("| north  | 8 | 36   |") && found.contains("| south  | 6 | 1235 |") && found.lines().count() == 6,
         "{found}"
@@ -243,10 +248,10 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
     // Rename one column and drop another, without rewriting the files.
     let fields = vec![field("number", "long", "id"), field("region", "string", "region"), field("new", "date", "later")];
     commit(&folder, 2, &[schema(fields, "name")]);
-    let found = ask(&folder, "lake", "SELECT sum(number) AS s, count(new) AS n, count(*) AS m FROM t").await.unwrap();
+    let found = run_query(&folder, "lake", "SELECT sum(number) AS s, count(new) AS n, count(*) AS m FROM t").await.unwrap();
     assert!(found.contains("| 1271 | 0 | 14 |"), "{found}");
-    let info = inspect(&folder.stores, &Table::at("t", folder.location("lake"))).await.unwrap();
-    assert_eq!((info.format, info.rows), (Format::Delta, 14));
+    let info = inspect_table(&folder.stores, &TableSpec::from_path("t", folder.location("lake"))).await.unwrap();
+    assert_eq!((info.format, info.rows), (TableFormat::Delta, 14));
 }
 
 /// Computes the CRC-32 used by gzip, one bit at a time.
@@ -255,30 +260,30 @@ fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc)))
 }
 
-fn put(folder: &Folder, path: &str, bytes: impl AsRef<[u8]>) {
+fn put(folder: &TestDirectory, path: &str, bytes: impl AsRef<[u8]>) {
     fs::create_dir_all(folder.path(path).parent().unwrap()).unwrap();
     fs::write(folder.path(path), bytes).unwrap();
 }
 
 /// Returns a job over the table `t` that uses the latest reading rules.
-fn job(folder: &Folder, path: &str, sql: &str) -> Job {
-    Job { tables: vec![Table::at("t", folder.location(path))], prepare: Some(sql.to_owned()), ..Job::named("test") }
+fn job(folder: &TestDirectory, path: &str, sql: &str) -> Job {
+    Job { tables: vec![TableSpec::from_path("t", folder.location(path))], prepare: Some(sql.to_owned()), ..Job::named("test") }
 }
 
 /// Returns the job's prepared rows as a formatted table.
-async fn prepared(folder: &Folder, job: &Job) -> String {
-    let dataset = support::ready(folder, job).await;
+async fn prepared(folder: &TestDirectory, job: &Job) -> String {
+    let dataset = support::prepare_dataset(folder, job).await;
     let shards = support::read_all(&dataset, &folder.stores).await;
     pretty_format_batches(&[support::concat(&shards)]).unwrap().to_string()
 }
 
-async fn said(folder: &Folder, path: &str) -> String {
-    inspect(&folder.stores, &Table::at("t", folder.location(path))).await.unwrap().warnings.join("\n")
+async fn table_warnings(folder: &TestDirectory, path: &str) -> String {
+    inspect_table(&folder.stores, &TableSpec::from_path("t", folder.location(path))).await.unwrap().warnings.join("\n")
 }
 
 #[tokio::test]
 async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("p/shop=007/a.parquet"), &batch(1, 3), 5);
     put(&folder, "p/shop=A1/bad.parquet", "damaged, and long enough");
     put(&folder, "c/shop=007/a.csv", "id,x\n1,1\n2,1\n3,1\n");
@@ -289,7 +294,7 @@ async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
             ("t WHERE shop = 'none'", 0),
             ("t AS a JOIN t AS b ON a.id = b.id WHERE a.shop LIKE '0%' AND b.shop <> 'A1'", 3),
         ] {
-            let found = ask(&folder, path, &format!("SELECT count(*) AS n FROM {from}")).await.unwrap();
+            let found = run_query(&folder, path, &format!("SELECT count(*) AS n FROM {from}")).await.unwrap();
             assert!(found.contains(&format!("| {rows} |")), "{from}\n{found}");
         }
         for sql in [
@@ -299,74 +304,74 @@ async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
             "SELECT a.id FROM t AS a JOIN t AS b ON a.id = b.id WHERE a.shop = '007'",
             "SELECT a.id FROM t AS a LEFT JOIN t AS b ON a.id = b.id WHERE a.shop = '007' AND b.shop IS NULL",
         ] {
-            let error = ask(&folder, path, sql).await.unwrap_err().to_string();
+            let error = run_query(&folder, path, sql).await.unwrap_err().to_string();
             assert!(error.contains("shop=A1/bad."), "{sql}\n{error}");
         }
         let job = job(&folder, path, "SELECT shop FROM t WHERE shop < 'A'");
         let warnings = plan(&job, &folder.stores, NOW_NS).await.unwrap().warnings.join("\n");
-        assert!(warnings.contains("1 of 2 files are not opened"), "{warnings}");
+        assert!(warnings.contains("1 of 2 files were skipped by partition pruning"), "{warnings}");
         // The partition column's type is inferred from all directories, including pruned ones.
         assert_eq!(prepared(&folder, &job).await.matches("| 007 ").count(), 3);
     }
 }
 
 #[tokio::test]
-async fn all_files_are_opened_where_the_others_leave_a_doubt() {
-    let folder = Folder::new();
+async fn pruned_files_are_opened_when_the_schema_is_ambiguous() {
+    let folder = TestDirectory::new();
     put(&folder, "t/y=1/a.csv", "id,x\n1,1\n");
     put(&folder, "t/y=2/a.csv", "id,x,late\n2,0.5,7\n");
     put(&folder, "held/y=1/a.csv", "id,y\n1,1\n");
     put(&folder, "held/y=2/a.csv", "id,y\n2,1\n");
     for (path, value, expected) in [("t", "count(late)", "| 0 |"), ("t", "x / 2", "| 0.5 |"), ("held", "count(*)", "| 2 |")] {
-        let found = ask(&folder, path, &format!("SELECT {value} AS v FROM t WHERE y = 1")).await.unwrap();
+        let found = run_query(&folder, path, &format!("SELECT {value} AS v FROM t WHERE y = 1")).await.unwrap();
         assert!(found.contains(expected), "{value}\n{found}");
     }
 }
 
 #[tokio::test]
 async fn partition_columns_have_the_types_of_training_and_of_the_job() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     for path in ["old/shop=007", "old/shop=A1", "new/shop=007"] {
         write_parquet(&folder.path(&format!("{path}/a.parquet")), &batch(1, 1), 5);
     }
     let [mut old, mut new] = ["old", "new"].map(|path| job(&folder, path, "SELECT shop FROM t"));
-    let read = reading::tables(&old, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
+    let read = read_options::table_read_options(&old, &plan(&old, &folder.stores, NOW_NS).await.unwrap().dataset);
     assert!(prepared(&folder, &new).await.contains("| 7 "));
-    assert!(prepared(&folder, &reading::remembered(new.clone(), &read)).await.contains("| 007 "));
+    assert!(prepared(&folder, &read_options::with_training_read_options(new.clone(), &read)).await.contains("| 007 "));
     new.tables[0].schema.insert("shop".into(), "utf8".into());
     assert!(prepared(&folder, &new).await.contains("| 007 "));
     old.tables[0].schema.insert("shop".into(), "int64".into());
     let error = support::plan_error(&folder, &old).await.to_string();
-    assert!(error.contains("the folder `shop=A1` is not of the type int64"), "{error}");
+    assert!(error.contains("the partition directory `shop=A1` cannot be parsed as int64"), "{error}");
 }
 
 #[tokio::test]
-async fn what_a_folder_says_in_vain_is_told() {
-    let folder = Folder::new();
+async fn ignored_partition_values_and_delta_logs_cause_warnings() {
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("t/id=9/a.parquet"), &batch(1, 1), 5);
-    assert!(said(&folder, "t").await.contains("column `id` stands in files and in the names of folders"));
+    assert!(table_warnings(&folder, "t").await.contains("column `id` is both in the files and a partition directory"));
     write_parquet(&folder.path("lake/a.parquet"), &batch(1, 1), 5);
-    assert_eq!(said(&folder, "lake/*.parquet").await, "");
+    assert_eq!(table_warnings(&folder, "lake/*.parquet").await, "");
     commit(&folder, 0, &[]);
-    assert!(said(&folder, "lake/*.parquet").await.contains("a table of Delta without its log"));
+    assert!(table_warnings(&folder, "lake/*.parquet").await.contains("this Delta table without its log"));
 }
 
 #[tokio::test]
-async fn a_division_of_whole_numbers_is_told_in_questions_and_jobs() {
-    let folder = Folder::new();
+async fn integer_division_warns_in_queries_and_jobs() {
+    let folder = TestDirectory::new();
     put(&folder, "t.csv", "a,b\n1,2\n");
     for (sql, warns) in [("SELECT a / b AS r FROM t", true), ("SELECT CAST(a AS DOUBLE) / b AS r FROM t", false)] {
-        let (local, request) = question(&folder, "t.csv", sql);
-        let (progress, _told) = watch::channel(QueryProgress::default());
-        let asked = local.run(request, progress).await.unwrap().warnings;
+        let (local, request) = query_request(&folder, "t.csv", sql);
+        let (progress, _receiver) = watch::channel(QueryProgress::default());
+        let ad_hoc = local.run(request, progress).await.unwrap().warnings;
         let planned = plan(&job(&folder, "t.csv", sql), &folder.stores, NOW_NS).await.unwrap().warnings;
-        assert_eq!([asked, planned].map(|all| all.concat().contains("divides whole numbers")), [warns; 2], "{sql}");
+        assert_eq!([ad_hoc, planned].map(|all| all.concat().contains("is an integer division")), [warns; 2], "{sql}");
     }
 }
 
 #[tokio::test]
-async fn a_filter_by_a_label_that_is_not_there_names_the_way_out() {
-    let folder = Folder::new();
+async fn missing_target_column_error_has_a_hint() {
+    let folder = TestDirectory::new();
     put(&folder, "t.csv", "a,b\n1,2\n");
     for (column, name) in [("label", "label"), ("t.label", "label"), ("other", "other")] {
         let mut job = job(&folder, "t.csv", &format!("SELECT a FROM t WHERE {column} IS NOT NULL"));
@@ -379,7 +384,7 @@ async fn a_filter_by_a_label_that_is_not_there_names_the_way_out() {
 
 /// Renders a template in one of 120 CSV dialects. In the template, `|` is the delimiter, `^` the decimal mark, `~` a
 /// missing value, and `D1` and `D2` are dates.
-fn spelt(text: &str, number: usize) -> Vec<u8> {
+fn render_dialect(text: &str, number: usize) -> Vec<u8> {
     let (separator, decimal) = [(",", "."), (";", "."), (";", ","), ("\t", ","), ("|", ".")][number % 5];
     let days =
         [["2026-01-05", "2025-12-31"], ["05.01.2026", "31.12.2025"], ["01/05/2026", "12/31/2025"], ["2026/01/05", "2025/12/31"]];
@@ -397,8 +402,8 @@ fn spelt(text: &str, number: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn two_tables_are_the_same_in_a_hundred_spellings() {
-    let folder = Folder::new();
+async fn csv_dialects_give_the_same_table() {
+    let folder = TestDirectory::new();
     for (sample, text, row) in [
         ("sales", "id|town|price|sold\n1|Köln|12^5|D1\n2|Bad Ems|~|D2\n3|Ulm|-0^25|~\n", "| 1  | Köln    | 12.5  | 2026-01-05 |"),
         ("visits", "seen|größe|age\nD2|1^75|~\n~|~|40\nD1|2|7\n", "| 2026-01-05 | 2.0   | 7   |"),
@@ -406,8 +411,8 @@ async fn two_tables_are_the_same_in_a_hundred_spellings() {
         let mut first = None;
         for number in 0..120 {
             let name = format!("{sample}-{number}.csv");
-            put(&folder, &name, spelt(text, number));
-            let found = ask(&folder, &name, "SELECT * FROM t").await.unwrap();
+            put(&folder, &name, render_dialect(text, number));
+            let found = run_query(&folder, &name, "SELECT * FROM t").await.unwrap();
             assert!(found.contains(row), "{name}\n{found}");
             assert_eq!(*first.get_or_insert_with(|| found.clone()), found, "{name}");
         }
@@ -416,7 +421,7 @@ async fn two_tables_are_the_same_in_a_hundred_spellings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_added_to_the_partitions_of_a_delta_table() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let field = |(name, kind): (&str, &str)| json!({"name": name, "type": kind, "nullable": true, "metadata": {}});
     let fields = [("id", "long"), ("x", "double"), ("name", "string"), ("flag", "boolean"), ("day", "date")].map(field);
     let table = json!({"metaData": {
@@ -425,26 +430,29 @@ async fn rows_are_added_to_the_partitions_of_a_delta_table() {
     }});
     commit(&folder, 0, &[json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}), table]);
     let (rows, lake) = (batch(0, 30), folder.location("lake"));
-    let error = write::layout(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
+    let error = write::plan_layout(&folder.stores, &lake, rows.project(&[0]).unwrap().schema()).await.unwrap_err().to_string();
     assert!(error.contains("partitioned by `name`, and the new rows have no such column"), "{error}");
-    let layout = write::layout(&folder.stores, &lake, rows.schema()).await.unwrap();
-    for (run, mode, count) in
-        [("a", Mode::Append, 30), ("a", Mode::Append, 30), ("b", Mode::Append, 60), ("c", Mode::Overwrite, 30)]
-    {
+    let layout = write::plan_layout(&folder.stores, &lake, rows.schema()).await.unwrap();
+    for (run, mode, count) in [
+        ("a", WriteMode::Append, 30),
+        ("a", WriteMode::Append, 30),
+        ("b", WriteMode::Append, 60),
+        ("c", WriteMode::Overwrite, 30),
+    ] {
         let (mut buffer, mut files) = (PartitionBuffer::new(&layout).unwrap(), Vec::new());
         buffer.push(&rows.slice(0, 7)).unwrap();
         buffer.push(&rows.slice(7, 23)).unwrap();
         while let Some(file) = buffer.pop_file().unwrap() {
             let path = format!("run-{run}/part-{}.parquet", files.len());
             folder.stores.put_atomic(&format!("{lake}/{path}"), file.bytes).await.unwrap();
-            files.push(Added { path, rows: file.rows, description: file.description });
+            files.push(NewDataFile { path, rows: file.rows, description: file.description });
         }
-        let addition = Addition { run: run.into(), writer: "test".into(), mode };
-        write::add(&folder.stores, &lake, addition, layout.clone(), files).await.unwrap();
-        assert_eq!(inspect(&folder.stores, &Table::at("t", &lake)).await.unwrap().rows, count, "{run}");
+        let addition = DeltaWriteOptions { run: run.into(), writer: "test".into(), mode };
+        write::commit_files(&folder.stores, &lake, addition, layout.clone(), files).await.unwrap();
+        assert_eq!(inspect_table(&folder.stores, &TableSpec::from_path("t", &lake)).await.unwrap().rows, count, "{run}");
     }
     write_parquet(&folder.path("plain.parquet"), &rows, 7);
     for sql in ["SELECT id, x, name, flag, day FROM t ORDER BY id", "SELECT id FROM t WHERE flag AND name IS NULL ORDER BY id"] {
-        assert_eq!(ask(&folder, "lake", sql).await.unwrap(), ask(&folder, "plain.parquet", sql).await.unwrap());
+        assert_eq!(run_query(&folder, "lake", sql).await.unwrap(), run_query(&folder, "plain.parquet", sql).await.unwrap());
     }
 }

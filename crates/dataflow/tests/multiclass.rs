@@ -7,8 +7,8 @@ use crate::fitting::{encode, errors, fit, job, session, shards};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int32Type};
 use serde_json::{Value, json};
-use sheaf_dataflow::score::{CompiledScorer, Scorer};
-use sheaf_dataflow::view::View;
+use sheaf_dataflow::score::{CompiledScorer, ScorerSpec};
+use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::ProgramSpec;
@@ -36,7 +36,7 @@ fn batch() -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-fn of(target: &str, params: Value) -> Job {
+fn multiclass_job(target: &str, params: Value) -> Job {
     let mut all = json!({"task": "multiclass", "trees": 5, "min_samples_leaf": 5, "max_leaves": 6, "learning_rate": 0.5});
     all.as_object_mut().unwrap().extend(params.as_object().unwrap().clone());
     job(json!({
@@ -50,10 +50,10 @@ fn train(job: &Job, batch: &RecordBatch) -> CompiledScorer {
     let (pipeline, _, _) = fit(job, batch, 64).unwrap();
     let params = serde_json::to_value(&job.train.as_ref().unwrap().params).unwrap();
     let program = ProgramSpec { name: "gradient_boosting".into(), params, schema: pipeline.schema.clone() }.build().unwrap();
-    let encoded = encode(&View::features(job, &pipeline), &shards(batch, 64)).unwrap();
+    let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 64)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
-    let scorer = Scorer::new(pipeline, model);
+    let scorer = ScorerSpec::new(pipeline, model);
     scorer.compile(batch.schema(), &session()).unwrap()
 }
 
@@ -70,7 +70,7 @@ fn a_prediction_has_the_type_of_the_target() {
         ("whole", &["2", "30", "100"]),
         ("flag", &["false", "true"]),
     ] {
-        let scored = train(&of(target, json!({})), &batch).score(&batch).unwrap();
+        let scored = train(&multiclass_job(target, json!({})), &batch).score(&batch).unwrap();
         let columns: Vec<String> = classes.iter().map(|class| format!("probability_{class}")).collect();
         assert_eq!(names(&scored), [&["prediction".to_owned()][..], &columns].concat());
         let truth = batch.column_by_name(target).unwrap();
@@ -85,12 +85,12 @@ fn a_prediction_has_the_type_of_the_target() {
 }
 
 #[test]
-fn of_equally_likely_classes_the_first_is_predicted() {
+fn ties_predict_the_first_class() {
     let batch = batch();
-    let (pipeline, _, _) = fit(&of("grade", json!({})), &batch, 64).unwrap();
+    let (pipeline, _, _) = fit(&multiclass_job("grade", json!({})), &batch, 64).unwrap();
     let model = json!({"trees": {"task": "multiclass", "link": "softmax", "base": [-1.0, 0.5, 0.5], "trees": []}});
     let model: Model = serde_json::from_value(model).unwrap();
-    let mut scorer = Scorer::new(pipeline, model);
+    let mut scorer = ScorerSpec::new(pipeline, model);
     let scored = scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap();
     assert!(scored["prediction"].as_primitive::<Int32Type>().values().iter().all(|grade| *grade == 4));
     assert_eq!(scored["prediction"].data_type(), &DataType::Int32);
@@ -103,36 +103,40 @@ fn of_equally_likely_classes_the_first_is_predicted() {
 }
 
 #[test]
-fn a_class_that_the_model_does_not_know_is_named() {
+fn error_names_an_unknown_class() {
     let batch = batch();
-    let job = of("grade", json!({}));
+    let job = multiclass_job("grade", json!({}));
     let (pipeline, _, _) = fit(&job, &batch, 64).unwrap();
     assert_eq!(pipeline.schema.classes, ["-3", "4", "10"]);
     let mut columns = batch.columns().to_vec();
     columns[2] = Arc::new(Int32Array::from_iter_values((0..ROWS).map(|i| if i == 70 { 7 } else { 4 })));
     let other = RecordBatch::try_new(batch.schema(), columns).unwrap();
-    let error = encode(&View::features(&job, &pipeline), &shards(&other, 64)).unwrap_err().to_string();
+    let error = encode(&EncodingSpec::features(&job, &pipeline), &shards(&other, 64)).unwrap_err().to_string();
     assert_eq!(error, "target `grade` has the value `7`, which is not one of the model's classes: `-3`, `4`, `10`");
 }
 
 #[test]
-fn what_has_no_classes_is_refused() {
+fn invalid_multiclass_targets_are_rejected() {
     let batch = batch();
-    let error = fit(&of("half", json!({})), &batch, 64).unwrap_err().to_string();
+    let error = fit(&multiclass_job("half", json!({})), &batch, 64).unwrap_err().to_string();
     assert!(error.contains("class labels must be strings, booleans or integers"), "{error}");
     let wide = Int32Array::from_iter_values((0..1_200).map(|i| i % 1_001));
     let x = Float64Array::from_iter_values((0..1_200).map(|i| x(i) as f64));
     let wide = RecordBatch::try_from_iter([("grade", Arc::new(wide) as ArrayRef), ("x", Arc::new(x) as ArrayRef)]).unwrap();
-    let error = fit(&of("grade", json!({})), &wide, 64).unwrap_err().to_string();
-    assert!(error.contains("column `grade` has more than 1000 distinct values: a target has at most so many classes"), "{error}");
-    let mut positive = of("grade", json!({}));
+    let error = fit(&multiclass_job("grade", json!({})), &wide, 64).unwrap_err().to_string();
+    assert!(
+        error.contains("column `grade` has more than 1000 distinct values: that is the maximum number of classes"),
+        "{error}"
+    );
+    let mut positive = multiclass_job("grade", json!({}));
     positive.columns.positive = Some(json!(4));
     positive.columns.offset = Some("whole".into());
     let found = errors(&positive, &batch);
     assert_eq!(
         found,
         [
-            "columns.positive: gradient_boosting learns a multiclass target here, which has no positive class\n  hint: remove it, or use `task: binary`",
+            "columns.positive: gradient_boosting learns a multiclass target here, which has no positive class\n  hint: \
+             remove it, or use `task: binary`",
             "columns.offset: gradient_boosting does not support an offset for multiclass targets\n  hint: remove it"
         ]
     );

@@ -7,19 +7,19 @@ use crate::support::*;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, DictionaryArray, Float64Array, Int32Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType, TimestampNanosecondType};
 use serde_json::{Value, json};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::plan::{self, Needs};
-use sheaf_dataflow::types;
+use sheaf_dataflow::plan::{self, RequiredPass};
+use sheaf_formats::types;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::math;
+use sheaf_storage::error::DataError;
 
-fn small() -> Folder {
-    let folder = Folder::new();
+fn small_table() -> TestDirectory {
+    let folder = TestDirectory::new();
     write_parquet(&folder.path("t.parquet"), &rows(0, 100), 30);
     folder
 }
 
-async fn refused(folder: &Folder, job: &Job) -> JobError {
+async fn job_error(folder: &TestDirectory, job: &Job) -> JobError {
     match plan_error(folder, job).await {
         DataError::Job(error) => error,
         other => panic!("{other:?}"),
@@ -27,13 +27,13 @@ async fn refused(folder: &Folder, job: &Job) -> JobError {
 }
 
 async fn query_error(sql: &str) -> JobError {
-    let folder = small();
-    refused(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await
+    let folder = small_table();
+    job_error(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await
 }
 
 #[tokio::test]
-async fn what_is_not_row_wise_is_for_the_query_engine() {
-    let folder = small();
+async fn queries_that_are_not_row_wise_are_distributed() {
+    let folder = small_table();
     for sql in [
         "SELECT a.id FROM t a JOIN t b ON a.id = b.id",
         "SELECT a.id FROM t a, t b",
@@ -48,12 +48,12 @@ async fn what_is_not_row_wise_is_for_the_query_engine() {
         "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM t)",
     ] {
         let planned = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
-        assert_eq!(planned.unwrap_or_else(|e| panic!("{sql}: {e}")).needs, Needs::Query, "{sql}");
+        assert_eq!(planned.unwrap_or_else(|e| panic!("{sql}: {e}")).needs, RequiredPass::Query, "{sql}");
     }
 }
 
 #[tokio::test]
-async fn what_no_engine_computes_is_refused() {
+async fn unsupported_queries_are_rejected() {
     for (sql, what) in [
         ("SELECT 1 AS one", "reads no table"),
         ("VALUES (1)", "reads no table"),
@@ -69,7 +69,7 @@ async fn what_no_engine_computes_is_refused() {
 }
 
 #[tokio::test]
-async fn errors_name_the_thing_and_the_remedy() {
+async fn errors_name_the_problem_and_the_fix() {
     let error = query_error("SELECT amonut FROM t").await;
     assert_eq!(error.message, "column `amonut` not found");
     assert!(error.hint.unwrap().contains("amount"));
@@ -78,8 +78,8 @@ async fn errors_name_the_thing_and_the_remedy() {
     let error = query_error("SELECT * FROM u").await;
     assert_eq!((error.message.as_str(), error.hint.as_deref()), ("table `u` not found", Some("known tables: t")));
     for (sql, text) in [
-        ("SELECT random() AS r FROM t", "other values on every run"),
-        ("SELECT uuid() AS r FROM t", "other values on every run"),
+        ("SELECT random() AS r FROM t", "is nondeterministic"),
+        ("SELECT uuid() AS r FROM t", "is nondeterministic"),
         // A job's rows must be deterministic. Only ad-hoc queries may use LIMIT without ORDER BY.
         ("SELECT id FROM t LIMIT 3", "without ORDER BY"),
         ("SELECT id FROM t WHERE", "expected"),
@@ -96,16 +96,16 @@ async fn errors_name_the_thing_and_the_remedy() {
 }
 
 #[tokio::test]
-async fn long_and_deep_sql_is_refused() {
+async fn long_and_deep_sql_is_rejected() {
     let long = format!("SELECT id FROM t -- {}", "x".repeat(1 << 20));
     assert!(query_error(&long).await.message.contains("bytes"));
     let deep = format!("SELECT {}1{} AS x FROM t", "(".repeat(20_000), ")".repeat(20_000));
-    assert!(query_error(&deep).await.message.contains("levels of parentheses"));
+    assert!(query_error(&deep).await.message.contains("parentheses and brackets are nested"));
 }
 
 async fn one_column(more: Value) -> ArrayRef {
-    let folder = small();
-    let dataset = ready(&folder, &folder.job("t.parquet", more)).await;
+    let folder = small_table();
+    let dataset = prepare_dataset(&folder, &folder.job("t.parquet", more)).await;
     Arc::clone(concat(&read_all(&dataset, &folder.stores).await).column(0))
 }
 
@@ -122,14 +122,14 @@ async fn parameters_are_values_and_never_sql() {
     assert_eq!(rows("SELECT id FROM t WHERE day < $d AND $b").await.len(), 20);
     assert_eq!(rows("SELECT coalesce(amount, $x) AS a FROM t").await.null_count(), 0);
 
-    let folder = small();
-    let error = refused(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT $m AS m FROM t", "params": params}))).await;
+    let folder = small_table();
+    let error = job_error(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT $m AS m FROM t", "params": params}))).await;
     assert_eq!(error.message, "unknown parameter `$m`");
     assert_eq!(error.hint.unwrap(), "known parameters: $b, $c, $d, $n, $x, $now");
 }
 
 #[tokio::test]
-async fn time_stands_still() {
+async fn now_is_fixed_for_a_job() {
     for sql in ["SELECT now() AS n FROM t", "SELECT CURRENT_TIMESTAMP AS n FROM t", "SELECT $now AS n FROM t"] {
         let column = one_column(json!({"prepare": sql})).await;
         assert_eq!(column.data_type(), &types::timestamp_utc());
@@ -140,7 +140,7 @@ async fn time_stands_still() {
     let day = one_column(json!({"prepare": "SELECT current_date AS d FROM t"})).await;
     assert_eq!(arrow::util::display::array_value_to_string(&day, 0).unwrap(), "2026-11-01");
 
-    let folder = small();
+    let folder = small_table();
     let fingerprint = |sql: &'static str, now: i64| {
         let job = folder.job("t.parquet", json!({"prepare": sql}));
         let stores = folder.stores.clone();
@@ -151,11 +151,11 @@ async fn time_stands_still() {
 }
 
 #[tokio::test]
-async fn our_own_functions_compute() {
+async fn reproducible_math_functions_are_used() {
     let sql = "SELECT ln(1 + abs(amount)) AS y, amount, exp(amount / 100) AS e, pow(amount, 2) AS p, power(id, 0.5) AS q, \
                log10(id) AS l, log(2, id) AS b FROM t WHERE amount IS NOT NULL AND id > 0";
-    let folder = small();
-    let dataset = ready(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
+    let folder = small_table();
+    let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     let column = |i: usize| batch.column(i).as_primitive::<Float64Type>();
     for row in 0..batch.num_rows() {
@@ -167,10 +167,10 @@ async fn our_own_functions_compute() {
 }
 
 #[tokio::test]
-async fn no_function_of_the_machine_is_used() {
+async fn platform_libm_is_never_used() {
     let x = "CAST(amount / 10 AS REAL)";
-    type One = fn(f64) -> f64;
-    let functions: [(&str, One); 18] = [
+    type UnaryFunction = fn(f64) -> f64;
+    let functions: [(&str, UnaryFunction); 18] = [
         ("sin", math::sin),
         ("cos", math::cos),
         ("tan", math::tan),
@@ -191,11 +191,11 @@ async fn no_function_of_the_machine_is_used() {
         ("ln", math::ln),
     ];
     let columns = |arg: &str| functions.map(|(name, _)| format!("{name}({arg}) AS \"{name}\"")).join(", ");
-    let folder = small();
+    let folder = small_table();
     // Arguments of type f32, integer and decimal are all converted to f64 first. Nulls stay null.
     for arg in [x, "id", "CAST(id AS DECIMAL(10, 2))"] {
         let sql = format!("SELECT CAST({arg} AS DOUBLE) AS x, {}, atan2({arg}, 3) AS a, log(7, {arg}) AS l FROM t", columns(arg));
-        let dataset = ready(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
+        let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
         let batch = concat(&read_all(&dataset, &folder.stores).await);
         let column = |i: usize| batch.column(i).as_primitive::<Float64Type>();
         assert_eq!(column(0).null_count(), if arg == x { 10 } else { 0 });
@@ -217,10 +217,10 @@ async fn no_function_of_the_machine_is_used() {
 }
 
 #[tokio::test]
-async fn functions_of_constants_are_those_of_columns() {
+async fn constant_folding_uses_the_same_math_functions() {
     let sql = "SELECT sin(1) AS s, atan2(1, -1) AS a, log(2, 8) AS l, pow(2, 0.5) AS p, cot(NULL) AS n FROM t";
-    let folder = small();
-    let dataset = ready(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
+    let folder = small_table();
+    let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     let column = |i: usize| batch.column(i).as_primitive::<Float64Type>();
     let first: Vec<f64> = (0..4).map(|i| column(i).value(0)).collect();
@@ -233,27 +233,27 @@ async fn functions_of_constants_are_those_of_columns() {
 }
 
 #[tokio::test]
-async fn plans_say_what_they_need() {
-    let folder = small();
+async fn plans_report_their_required_pass() {
+    let folder = small_table();
     let needs = |more: Value| {
         let (job, stores) = (folder.job("t.parquet", more), folder.stores.clone());
         async move { plan::plan(&job, &stores, NOW_NS).await.unwrap() }
     };
     let plain = needs(json!({})).await;
-    assert_eq!((plain.needs, plain.dataset.rows(), plain.dataset.units()), (Needs::Nothing, 100, 4));
+    assert_eq!((plain.needs, plain.dataset.rows(), plain.dataset.units()), (RequiredPass::Nothing, 100, 4));
     assert!(plain.explain.contains("100 rows") && plain.explain.contains("amount"), "{}", plain.explain);
     let filtered = needs(json!({"prepare": "SELECT id FROM (SELECT * FROM t) s WHERE amount > 3"})).await;
-    assert_eq!(filtered.needs, Needs::Count);
+    assert_eq!(filtered.needs, RequiredPass::Count);
     assert!(filtered.explain.contains("reads 2 of 6 columns: id, amount"), "{}", filtered.explain);
     let with = needs(json!({"prepare": "WITH a AS (SELECT id + 1 AS b FROM t) SELECT b * 2 AS c FROM a"})).await;
-    assert_eq!((with.needs, with.schema.field(0).name().as_str()), (Needs::Nothing, "c"));
+    assert_eq!((with.needs, with.schema.field(0).name().as_str()), (RequiredPass::Nothing, "c"));
     let text = serde_json::to_string(&with.dataset).unwrap();
     assert_eq!(serde_json::from_str::<sheaf_dataflow::dataset::Dataset>(&text).unwrap(), with.dataset);
 }
 
 #[tokio::test]
-async fn other_tables_are_checked_and_named_when_unused() {
-    let folder = small();
+async fn unused_tables_warn_and_invalid_settings_fail() {
+    let folder = small_table();
     let location = folder.location("t.parquet");
     let tables = json!([{"name": "t", "path": location}, {"name": "u", "path": location}]);
     let planned =
@@ -261,43 +261,43 @@ async fn other_tables_are_checked_and_named_when_unused() {
             .await
             .unwrap();
     assert_eq!(planned.warnings, ["tables.u: the query does not read this table"]);
-    let error = refused(&folder, &folder.job("t.parquet", json!({"columns": {"key": ["nope"]}}))).await;
+    let error = job_error(&folder, &folder.job("t.parquet", json!({"columns": {"key": ["nope"]}}))).await;
     assert_eq!(error.path, "columns.key");
-    let error = refused(&folder, &folder.job("t.parquet", json!({"shard_rows": 0}))).await;
+    let error = job_error(&folder, &folder.job("t.parquet", json!({"shard_rows": 0}))).await;
     assert_eq!(error.path, "shard_rows");
 }
 
 #[tokio::test]
-async fn missing_and_empty_input_is_an_error_of_the_job() {
-    let folder = small();
+async fn missing_or_empty_input_is_a_job_error() {
+    let folder = small_table();
     for path in ["nothing.parquet", "nothing/", "nothing/*.parquet"] {
-        let error = refused(&folder, &folder.job(path, json!({}))).await;
+        let error = job_error(&folder, &folder.job(path, json!({}))).await;
         assert_eq!(error.path, "tables.t");
-        assert!(error.message.starts_with("nothing found at ") && error.message.contains("nothing"), "{error}");
+        assert!(error.message.starts_with("no data files found at ") && error.message.contains("nothing"), "{error}");
     }
     std::fs::create_dir_all(folder.path("hidden/_temporary")).unwrap();
     std::fs::copy(folder.path("t.parquet"), folder.path("hidden/_temporary/x.parquet")).unwrap();
     std::fs::copy(folder.path("t.parquet"), folder.path("hidden/.x.parquet")).unwrap();
-    assert!(refused(&folder, &folder.job("hidden", json!({}))).await.message.starts_with("nothing found"));
+    assert!(job_error(&folder, &folder.job("hidden", json!({}))).await.message.starts_with("no data files found"));
     write_parquet(&folder.path("empty.parquet"), &rows(0, 0), 10);
-    let error = refused(&folder, &folder.job("empty.parquet", json!({}))).await;
-    assert_eq!(error.message, "prepare gives no rows");
+    let error = job_error(&folder, &folder.job("empty.parquet", json!({}))).await;
+    assert_eq!(error.message, "`prepare` returns no rows");
     std::fs::copy(folder.path("t.parquet"), folder.path("t.bin")).unwrap();
-    assert!(refused(&folder, &folder.job("t.bin", json!({}))).await.message.contains("format"));
+    assert!(job_error(&folder, &folder.job("t.bin", json!({}))).await.message.contains("format"));
     let mut named = folder.job("t.bin", json!({}));
-    named.tables[0].format = Some(sheaf_job::Format::Parquet);
-    assert_eq!(ready(&folder, &named).await.rows(), 100);
+    named.tables[0].format = Some(sheaf_job::TableFormat::Parquet);
+    assert_eq!(prepare_dataset(&folder, &named).await.rows(), 100);
 
     let none = folder.job("t.parquet", json!({"prepare": "SELECT id FROM t WHERE id > 1000"}));
     let planned = plan::plan(&none, &folder.stores, 0).await.unwrap();
-    let error = meet(planned, &folder.stores, &folder.location("area")).await.unwrap_err();
-    assert!(error.is_job(), "{error:?}");
+    let error = run_required_pass(planned, &folder.stores, &folder.location("area")).await.unwrap_err();
+    assert!(error.is_job_error(), "{error:?}");
     assert!(error.to_string().contains("drops all 100 rows"), "{error}");
 }
 
 #[tokio::test]
-async fn broken_parquet_names_the_file_before_any_work() {
-    let folder = small();
+async fn corrupt_parquet_file_is_named_during_planning() {
+    let folder = small_table();
     let whole = std::fs::read(folder.path("t.parquet")).unwrap();
     let mut flipped = whole.clone();
     let footer = flipped.len() - 40;
@@ -313,8 +313,8 @@ async fn broken_parquet_names_the_file_before_any_work() {
 }
 
 #[tokio::test]
-async fn a_page_that_is_broken_is_an_error_and_not_a_panic() {
-    let folder = small();
+async fn corrupt_page_is_an_error_and_not_a_panic() {
+    let folder = small_table();
     let mut bytes = std::fs::read(folder.path("t.parquet")).unwrap();
     bytes[4..600].fill(0xa5);
     std::fs::write(folder.path("t.parquet"), bytes).unwrap();
@@ -323,13 +323,13 @@ async fn a_page_that_is_broken_is_an_error_and_not_a_panic() {
     assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("t.parquet")), "{error:?}");
 }
 
-fn write_columns(folder: &Folder, name: &str, columns: Vec<(&str, ArrayRef)>) {
+fn write_columns(folder: &TestDirectory, name: &str, columns: Vec<(&str, ArrayRef)>) {
     write_parquet(&folder.path(name), &RecordBatch::try_from_iter(columns).unwrap(), 100);
 }
 
 #[tokio::test]
-async fn files_of_a_table_may_differ_where_a_type_holds_all() {
-    let folder = Folder::new();
+async fn compatible_file_schemas_are_merged() {
+    let folder = TestDirectory::new();
     let numbers: ArrayRef = Arc::new(Int32Array::from(vec![1, 2]));
     let floats: ArrayRef = Arc::new(Float64Array::from(vec![1.0, 2.5]));
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["a", "b"]));
@@ -337,66 +337,71 @@ async fn files_of_a_table_may_differ_where_a_type_holds_all() {
     for (columns, kinds, warned) in [
         (vec![("x", &numbers), ("y", &floats)], vec![("x", "int32"), ("y", "float64")], None),
         (vec![("y", &numbers), ("x", &numbers)], vec![("x", "int32"), ("y", "int32")], None),
-        (vec![("x", &numbers)], vec![("x", "int32"), ("y", "int32")], Some("`y` is not in 1 of 2 files")),
+        (vec![("x", &numbers)], vec![("x", "int32"), ("y", "int32")], Some("`y` is missing from 1 of 2 files")),
         (vec![("z", &texts), ("x", &numbers), ("y", &numbers)], vec![("x", "int32"), ("y", "int32"), ("z", "utf8")], Some("`z`")),
     ] {
         write_columns(&folder, "d/b.parquet", columns.into_iter().map(|(n, a)| (n, Arc::clone(a))).collect());
         let planned = plan::plan(&folder.job("d", json!({})), &folder.stores, 0).await.unwrap();
         let found: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
-        assert_eq!((found, planned.needs), (kinds, Needs::Query));
-        assert_eq!(planned.warnings.iter().any(|w| w.contains("it is null there")), warned.is_some(), "{:?}", planned.warnings);
+        assert_eq!((found, planned.needs), (kinds, RequiredPass::Query));
+        assert_eq!(
+            planned.warnings.iter().any(|w| w.contains("it is null in their rows")),
+            warned.is_some(),
+            "{:?}",
+            planned.warnings
+        );
         assert!(warned.is_none_or(|text| planned.warnings.iter().any(|w| w.contains(text))), "{:?}", planned.warnings);
-        let written = planned.materialise_here(&folder.stores, &folder.location("area")).await.unwrap();
+        let written = planned.materialize_locally(&folder.stores, &folder.location("area")).await.unwrap();
         let rows = concat(&read_all(&written, &folder.stores).await);
         assert_eq!((rows.num_rows(), rows.column_by_name("x").unwrap().null_count()), (4, 0));
     }
     write_columns(&folder, "d/b.parquet", vec![("x", Arc::clone(&texts)), ("y", numbers)]);
     let error = plan_error(&folder, &folder.job("d", json!({}))).await;
     assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("b.parquet")), "{error:?}");
-    assert!(error.to_string().contains("column `x` is utf8, but int32 in"), "{error}");
+    assert!(error.to_string().contains("column `x` has type utf8, but type int32 in"), "{error}");
 }
 
 #[tokio::test]
-async fn unusual_types_are_normalised_or_refused_by_name() {
-    let folder = Folder::new();
+async fn unusual_types_are_normalized_or_rejected_by_name() {
+    let folder = TestDirectory::new();
     let words: DictionaryArray<Int32Type> = vec![Some("a"), None, Some("b")].into_iter().collect();
     let raw: ArrayRef = Arc::new(BinaryArray::from_vec(vec![b"x", b"\xff", b"z"]));
     let view: ArrayRef =
         arrow::compute::cast(&(Arc::new(StringArray::from(vec!["p", "q", "r"])) as ArrayRef), &DataType::Utf8View).unwrap();
     write_columns(&folder, "t.parquet", vec![("word", Arc::new(words)), ("raw", raw), ("view", view)]);
-    let error = refused(&folder, &folder.job("t.parquet", json!({}))).await;
+    let error = job_error(&folder, &folder.job("t.parquet", json!({}))).await;
     assert!(error.message.contains("`raw`") && error.hint.unwrap().contains("EXCLUDE"), "{}", error.message);
-    let error = refused(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT raw IS NULL AS r FROM t"}))).await;
+    let error = job_error(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT raw IS NULL AS r FROM t"}))).await;
     assert!(error.message.contains("`raw`"), "{error}");
     let named = folder.job("t.parquet", json!({"prepare": "SELECT word AS raw FROM t"}));
-    assert_eq!(ready(&folder, &named).await.columns[0].name, "raw", "only the column itself is opaque, not its name");
-    let dataset = ready(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT * EXCLUDE (raw) FROM t"}))).await;
+    assert_eq!(prepare_dataset(&folder, &named).await.columns[0].name, "raw", "only the column itself is opaque, not its name");
+    let dataset = prepare_dataset(&folder, &folder.job("t.parquet", json!({"prepare": "SELECT * EXCLUDE (raw) FROM t"}))).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     assert!(batch.schema().fields().iter().all(|f| f.data_type() == &DataType::Utf8));
     assert_eq!(batch.column(0).null_count(), 1);
 }
 
 #[tokio::test]
-async fn rows_that_cannot_be_computed_are_errors_of_the_data() {
-    let folder = small();
+async fn evaluation_failures_are_input_errors() {
+    let folder = small_table();
     let planned =
         plan::plan(&folder.job("t.parquet", json!({"prepare": "SELECT 10 / (id - 50) AS x FROM t"})), &folder.stores, 0)
             .await
             .unwrap();
     let error = read(&planned.dataset, &folder.stores, 0..1).await.unwrap_err();
     let text = error.to_string();
-    assert!(matches!(error, DataError::Input { .. }) && text.contains("prepare fails in rows 30 to 60"), "{text}");
+    assert!(matches!(error, DataError::Input { .. }) && text.contains("`prepare` failed in rows 30 to 60"), "{text}");
 }
 
-fn text_job(folder: &Folder, schema: Value) -> Job {
+fn text_job(folder: &TestDirectory, schema: Value) -> Job {
     let mut job = folder.job("d", json!({}));
     job.tables[0].schema = serde_json::from_value(schema).unwrap();
     job
 }
 
 #[tokio::test]
-async fn delimited_text_has_types_from_all_rows_and_says_where_it_is_wrong() {
-    let folder = Folder::new();
+async fn csv_types_are_inferred_from_all_rows_and_errors_are_located() {
+    let folder = TestDirectory::new();
     std::fs::create_dir_all(folder.path("d")).unwrap();
     let many: String = (0..9000).map(|i| format!("{i},x{i}\n")).collect();
     std::fs::write(folder.path("d/a.csv"), format!("\u{feff}n,s\n{many}")).unwrap();
@@ -404,20 +409,20 @@ async fn delimited_text_has_types_from_all_rows_and_says_where_it_is_wrong() {
     let planned = plan::plan(&text_job(&folder, json!({})), &folder.stores, 0).await.unwrap();
     let kinds: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
     assert_eq!(kinds, [("n", "float64"), ("s", "utf8")]);
-    assert_eq!((planned.needs, planned.rows), (Needs::Query, 9002));
+    assert_eq!((planned.needs, planned.rows), (RequiredPass::Query, 9002));
 
     let error = plan_error(&folder, &text_job(&folder, json!({"n": "int64"}))).await.to_string();
-    assert!(error.contains("b.csv") && error.contains("record 1, column `n`: `0.5` is not of the type int64"), "{error}");
+    assert!(error.contains("b.csv") && error.contains("record 1, column `n`: cannot parse `0.5` as int64"), "{error}");
 
-    let error = refused(&folder, &text_job(&folder, json!({"n": "int63"}))).await;
+    let error = job_error(&folder, &text_job(&folder, json!({"n": "int63"}))).await;
     assert_eq!(error.path, "tables.t.schema.n");
-    let error = refused(&folder, &text_job(&folder, json!({"m": "int64"}))).await;
-    assert!(error.message.contains("not in the files"), "{error}");
+    let error = job_error(&folder, &text_job(&folder, json!({"m": "int64"}))).await;
+    assert!(error.message.contains("not found in the files"), "{error}");
 
     for (text, expected) in [
         ("n,s\n1,2,3\n", "incorrect number of fields"),
-        ("n,t\n1,2\n", "are not those of"),
-        ("n,n\n1,2\n", "stands twice"),
+        ("n,t\n1,2\n", "differ from those of"),
+        ("n,n\n1,2\n", "duplicate column name `n`"),
         ("", "empty"),
     ] {
         std::fs::write(folder.path("d/b.csv"), text).unwrap();
@@ -428,16 +433,16 @@ async fn delimited_text_has_types_from_all_rows_and_says_where_it_is_wrong() {
 }
 
 #[tokio::test]
-async fn what_is_not_certain_of_text_is_said_with_what_to_write() {
-    let folder = Folder::new();
+async fn ambiguous_csv_errors_suggest_an_option() {
+    let folder = TestDirectory::new();
     std::fs::create_dir_all(folder.path("d")).unwrap();
     std::fs::write(folder.path("d/a.csv"), "n,s\n1,2\n").unwrap();
     let path = folder.location("d");
     let job = folder.job("d", json!({"tables": [{"name": "t", "path": path, "rules": 2}]}));
     for (text, expected) in [
-        (&b"n,n\n1,2\n"[..], "the columns n, n_2 are not those of"),
-        (b"Notes\n\nn,s\n1,2\n2,3\n", "write `skip: 2`"),
-        (b"n;s\n1;2\n", "fields are separated by ';'"),
+        (&b"n,n\n1,2\n"[..], "the columns n, n_2 differ from those of"),
+        (b"Notes\n\nn,s\n1,2\n2,3\n", "set `skip: 2`"),
+        (b"n;s\n1;2\n", "the delimiter of this file is ';'"),
         (b"n,s\n1,K\xf6ln\n", "`encoding: windows-1252`"),
     ] {
         std::fs::write(folder.path("d/b.csv"), text).unwrap();
@@ -447,7 +452,7 @@ async fn what_is_not_certain_of_text_is_said_with_what_to_write() {
 }
 
 #[test]
-fn long_operator_chains_are_refused_and_do_not_overflow_the_stack() {
+fn long_operator_chains_are_rejected_without_stack_overflow() {
     // Unoptimized builds use several times as much stack.
     const STACK: usize = 16 << 20;
     let runtime = || tokio::runtime::Builder::new_current_thread().thread_stack_size(STACK).build().unwrap();
@@ -456,14 +461,14 @@ fn long_operator_chains_are_refused_and_do_not_overflow_the_stack() {
 }
 
 async fn long_operator_chains() {
-    let folder = small();
+    let folder = small_table();
     let chain = |n: usize| folder.job("t.parquet", json!({"prepare": format!("SELECT id{} AS x FROM t", " + 1".repeat(n))}));
     for n in [251, 3000, 100_000] {
-        let error = refused(&folder, &chain(n)).await;
+        let error = job_error(&folder, &chain(n)).await;
         assert_eq!(error.path, "prepare");
         assert!(error.message.contains(&format!("too many operators in one SQL text ({n}, at most 250)")), "{error}");
     }
-    let dataset = ready(&folder, &chain(250)).await;
+    let dataset = prepare_dataset(&folder, &chain(250)).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     assert_eq!(batch.column(0).as_primitive::<Int64Type>().value(1), 251);
     for (link, n) in
@@ -474,12 +479,12 @@ async fn long_operator_chains() {
         let _ = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
     }
     let many = format!("SELECT t.id FROM t{}", ", t".repeat(3000));
-    assert!(refused(&folder, &folder.job("t.parquet", json!({"prepare": many}))).await.message.contains("3001 tables"));
+    assert!(job_error(&folder, &folder.job("t.parquet", json!({"prepare": many}))).await.message.contains("3001 tables"));
 }
 
 #[tokio::test]
-async fn the_clock_is_seen_however_its_name_is_quoted() {
-    let folder = small();
+async fn now_is_detected_under_any_quoting() {
+    let folder = small_table();
     for call in ["now()", "`now`()", "\"now\"()", "NOW()"] {
         let job = folder.job("t.parquet", json!({"prepare": format!("SELECT id, {call} AS at FROM t")}));
         if let Ok(planned) = plan::plan(&job, &folder.stores, NOW_NS).await {
@@ -512,26 +517,26 @@ fn write_int96(path: &std::path::Path, values: &[(u32, u64)]) {
 #[tokio::test]
 async fn int96_times_of_any_year_are_read() {
     const EPOCH: u32 = 2_440_588;
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     write_int96(&folder.path("fits.parquet"), &[(EPOCH, 0), (EPOCH + 1, 1_000), (EPOCH - 1, 86_399_000_000_000)]);
-    let dataset = ready(&folder, &folder.job("fits.parquet", json!({}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("fits.parquet", json!({}))).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     let at = batch.column(0).as_primitive::<TimestampMicrosecondType>();
     assert_eq!(at.values().to_vec(), [0, 86_400_000_001, -1_000_000]);
     // The year 9999.
     write_int96(&folder.path("far.parquet"), &[(EPOCH, 0), (5_373_484, 0)]);
-    let dataset = ready(&folder, &folder.job("far.parquet", json!({}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("far.parquet", json!({}))).await;
     let batch = concat(&read_all(&dataset, &folder.stores).await);
     assert_eq!(batch.column(0).as_primitive::<TimestampMicrosecondType>().value(1), 253_402_214_400_000_000);
     let sql = "SELECT n FROM t WHERE at < TIMESTAMP '2200-01-01'";
-    let dataset = ready(&folder, &folder.job("far.parquet", json!({"prepare": sql}))).await;
+    let dataset = prepare_dataset(&folder, &folder.job("far.parquet", json!({"prepare": sql}))).await;
     assert_eq!(dataset.rows(), 1);
 }
 
 #[tokio::test]
 async fn a_footer_that_claims_too_many_rows_is_corrupt() {
     use parquet::file::metadata::{ParquetMetaDataReader, ParquetMetaDataWriter};
-    let folder = small();
+    let folder = small_table();
     let bytes = std::fs::read(folder.path("t.parquet")).unwrap();
     let metadata = ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(bytes.clone())).unwrap();
     let mut builder = metadata.into_builder();
@@ -542,11 +547,11 @@ async fn a_footer_that_claims_too_many_rows_is_corrupt() {
     ParquetMetaDataWriter::new(&mut broken, &metadata).finish().unwrap();
     std::fs::write(folder.path("t.parquet"), broken).unwrap();
     let error = plan_error(&folder, &folder.job("t.parquet", json!({}))).await.to_string();
-    assert!(error.contains("not a readable Parquet file: it claims more than"), "{error}");
+    assert!(error.contains("not a readable Parquet file: the footer declares more than"), "{error}");
 }
 
 #[test]
-fn rows_that_overflow_a_sum_are_too_many() {
+fn row_count_overflow_is_rejected() {
     let unit = json!({"file": 0, "group": 0, "first_row": 0, "source_rows": u64::MAX, "rows": u64::MAX});
     let dataset = json!({
         "format": 1, "table": "t", "source": "parquet", "files": [], "table_columns": [], "sql": null, "params": {},

@@ -12,14 +12,14 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Arra
 use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
-use sheaf_dataflow::convert::default_spelling;
-use sheaf_dataflow::score::{Passing, Scorer, pipeline_features, set_input};
-use sheaf_dataflow::view::View;
-use sheaf_job::{Details, Job, LabelUse};
-use sheaf_learn::decision::{calibration::Calibration, decided};
+use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_input};
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_formats::convert::default_parse_options;
+use sheaf_job::{Job, LabelUse, PredictionDetails};
+use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
 use sheaf_learn::model::{KINDS, Model};
 use sheaf_learn::program::ProgramSpec;
-use sheaf_learn::shard::Segment;
+use sheaf_learn::shard::DataSplit;
 use sheaf_learn::target_transform::TargetTransform;
 
 const ROWS: usize = 10_000;
@@ -44,7 +44,7 @@ fn batch() -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-fn the_job(unknown: &str) -> Job {
+fn scoring_job(unknown: &str) -> Job {
     job(json!({
         "columns": {"target": "label", "positive": "bad", "key": ["id"], "weight": "weight"},
         "split": {"by": "column", "column": "part"},
@@ -59,21 +59,21 @@ fn the_job(unknown: &str) -> Job {
     }))
 }
 
-fn train(job: &Job, batch: &RecordBatch) -> Scorer {
+fn train(job: &Job, batch: &RecordBatch) -> ScorerSpec {
     let (pipeline, _, _) = fit(job, batch, 1536).unwrap();
     let train = job.train.as_ref().unwrap();
     let params = serde_json::to_value(&train.params).unwrap();
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() }.build().unwrap();
-    let encoded = encode(&View::features(job, &pipeline), &shards(batch, 1536)).unwrap();
+    let encoded = encode(&EncodingSpec::features(job, &pipeline), &shards(batch, 1536)).unwrap();
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
-    let scorer = Scorer {
+    let scorer = ScorerSpec {
         watch: None,
         pipeline,
         model,
         key: vec!["id".into()],
         keep: vec!["city".into()],
-        details: Details::default(),
+        details: PredictionDetails::default(),
         expected: Vec::new(),
     };
     serde_json::from_str(&serde_json::to_string(&scorer).unwrap()).unwrap()
@@ -85,15 +85,15 @@ fn without(batch: &RecordBatch, names: &[&str]) -> RecordBatch {
     batch.project(&keep).unwrap()
 }
 
-fn bits(batch: &RecordBatch) -> Vec<u64> {
+fn probability_bits(batch: &RecordBatch) -> Vec<u64> {
     let column = batch.column_by_name("probability").unwrap();
     column.as_primitive::<Float64Type>().values().iter().map(|v| v.to_bits()).collect()
 }
 
 #[test]
-fn bits_do_not_depend_on_the_batch() {
+fn predictions_do_not_depend_on_batch_size() {
     let batch = batch();
-    let job = the_job("zero");
+    let job = scoring_job("zero");
     let scorer = train(&job, &batch);
     assert_eq!(scorer.inputs(), ["age", "amount", "city", "id"]);
     let bare = without(&batch, &["part", "weight", "label"]);
@@ -107,9 +107,9 @@ fn bits_do_not_depend_on_the_batch() {
         let limit = if size == 1 { 300 } else { ROWS };
         let mut found = Vec::new();
         for start in (0..limit).step_by(size) {
-            found.extend(bits(&compiled.score(&bare.slice(start, size.min(limit - start))).unwrap()));
+            found.extend(probability_bits(&compiled.score(&bare.slice(start, size.min(limit - start))).unwrap()));
         }
-        assert_eq!(found, bits(&whole)[..limit], "batches of {size}");
+        assert_eq!(found, probability_bits(&whole)[..limit], "batches of {size}");
     }
     // Predictions are the target's own labels, and positive from a probability of 0.5.
     let classes = whole.column_by_name("prediction").unwrap().as_string::<i32>().clone();
@@ -122,7 +122,7 @@ fn bits_do_not_depend_on_the_batch() {
 }
 
 /// Runs `check` for every name, and reports all that fail.
-fn each(names: impl Iterator<Item = &'static str>, check: impl Fn(&str)) {
+fn check_each(names: impl Iterator<Item = &'static str>, check: impl Fn(&str)) {
     let failed: Vec<&str> = names.filter(|&name| catch_unwind(AssertUnwindSafe(|| check(name))).is_err()).collect();
     assert!(failed.is_empty(), "these cases failed (see the messages above, in order): {failed:?}");
 }
@@ -132,24 +132,31 @@ fn batches() -> impl Iterator<Item = (usize, usize)> {
     (0..20).flat_map(|i| [(i, 1), (7 * i, 7)]).chain([(0, 0), (3, 8191)])
 }
 
-fn of_kind(kind: &str, batch: &RecordBatch) -> Scorer {
-    let (two, many) = (json!({"target": "label", "positive": "bad"}), json!({"target": "label"}));
+fn scorer_of_kind(kind: &str, batch: &RecordBatch) -> ScorerSpec {
+    let (binary, multiclass) = (json!({"target": "label", "positive": "bad"}), json!({"target": "label"}));
     let (columns, algorithm, params) = match kind {
-        "Linear" => (two, "logistic_regression", json!({"l2": 0.01})),
-        "Softmax" => (many, "logistic_regression", json!({"task": "multiclass", "l2": 0.01})),
-        "Trees" => (two, "gradient_boosting", json!({"task": "binary", "trees": 9})),
+        "Linear" => (binary, "logistic_regression", json!({"l2": 0.01})),
+        "Softmax" => (multiclass, "logistic_regression", json!({"task": "multiclass", "l2": 0.01})),
+        "Trees" => (binary, "gradient_boosting", json!({"task": "binary", "trees": 9})),
         "Isolation" => (json!({}), "isolation_forest", json!({"trees": 9, "contamination": 0.1})),
         "Clusters" => (json!({}), "kmeans", json!({"k": 5})),
-        "Network" => (many, "mlp", json!({"task": "multiclass", "hidden": [33, 5], "epochs": 2})),
+        "Network" => (multiclass, "mlp", json!({"task": "multiclass", "hidden": [33, 5], "epochs": 2})),
         "Decided" => {
-            let bare = of_kind("Trees", batch);
-            return Scorer { model: decided(&bare.model, Some(Calibration::Platt { slope: 0.8, intercept: 0.1 }), 0.3), ..bare };
+            let bare = scorer_of_kind("Trees", batch);
+            return ScorerSpec {
+                model: with_calibration_and_threshold(
+                    &bare.model,
+                    Some(ProbabilityCalibration::Platt { slope: 0.8, intercept: 0.1 }),
+                    0.3,
+                ),
+                ..bare
+            };
         }
         "Transformed" => {
             let learner = json!({"algorithm": "linear_regression"});
             let features = json!([{"keep": {"columns": ["age"]}}]);
             let bare = train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
-            return Scorer { model: bare.model.clone().with_target_transform(Some(TargetTransform::Log1p)), ..bare };
+            return ScorerSpec { model: bare.model.clone().with_target_transform(Some(TargetTransform::Log1p)), ..bare };
         }
         other => panic!("add a test configuration for the model kind `{other}`"),
     };
@@ -164,8 +171,8 @@ fn of_kind(kind: &str, batch: &RecordBatch) -> Scorer {
 #[test]
 fn no_kind_of_model_depends_on_the_batch() {
     let batch = batch();
-    each(KINDS.iter().map(|(kind, _)| *kind), |kind| {
-        let scorer = of_kind(kind, &batch.slice(0, 1_000));
+    check_each(KINDS.iter().map(|(kind, _)| *kind), |kind| {
+        let scorer = scorer_of_kind(kind, &batch.slice(0, 1_000));
         assert_eq!(scorer.model.kind_name(), kind);
         let compiled = scorer.compile(batch.schema(), &session()).unwrap();
         let whole = compiled.score(&batch).unwrap();
@@ -181,13 +188,13 @@ fn no_kind_of_model_depends_on_the_batch() {
 #[test]
 fn training_and_scoring_encode_alike() {
     let batch = batch();
-    let job = the_job("zero");
+    let job = scoring_job("zero");
     let scorer = train(&job, &batch);
     let compiled = scorer.compile(batch.schema(), &session()).unwrap();
-    let scored = bits(&compiled.score(&batch).unwrap());
-    let view = View::features(&job, &scorer.pipeline);
+    let scored = probability_bits(&compiled.score(&batch).unwrap());
+    let view = EncodingSpec::features(&job, &scorer.pipeline);
     let encoded = encode(&view, &shards(&batch, 1536)).unwrap();
-    let segments = (0..ROWS).map(|i| if i % 5 == 0 { Segment::Test } else { Segment::Train });
+    let segments = (0..ROWS).map(|i| if i % 5 == 0 { DataSplit::Test } else { DataSplit::Train });
     let mut next: Vec<[usize; 3]> = encoded.iter().map(|s| [s.bounds[0], s.bounds[1], s.bounds[2]]).collect();
     for (i, segment) in segments.enumerate() {
         let shard = i / 1536;
@@ -199,10 +206,10 @@ fn training_and_scoring_encode_alike() {
 }
 
 #[test]
-fn types_may_differ_where_no_value_does() {
+fn compatible_input_types_give_the_same_predictions() {
     let batch = batch();
-    let scorer = train(&the_job("zero"), &batch);
-    let expected = bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
+    let scorer = train(&scoring_job("zero"), &batch);
+    let expected = probability_bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
     let replace = |name: &str, array: ArrayRef| {
         let schema = batch.schema();
         let columns = schema
@@ -215,9 +222,9 @@ fn types_may_differ_where_no_value_does() {
     let age = batch.column_by_name("age").unwrap();
     let narrow = replace("age", arrow::compute::cast(age, &DataType::Int32).unwrap());
     assert!(narrow.column_by_name("age").unwrap().as_any().is::<Int32Array>());
-    assert_eq!(bits(&scorer.compile(narrow.schema(), &session()).unwrap().score(&narrow).unwrap()), expected);
+    assert_eq!(probability_bits(&scorer.compile(narrow.schema(), &session()).unwrap().score(&narrow).unwrap()), expected);
     let view = replace("city", arrow::compute::cast(batch.column_by_name("city").unwrap(), &DataType::Utf8View).unwrap());
-    assert_eq!(bits(&scorer.compile(view.schema(), &session()).unwrap().score(&view).unwrap()), expected);
+    assert_eq!(probability_bits(&scorer.compile(view.schema(), &session()).unwrap().score(&view).unwrap()), expected);
 
     let text = replace("age", arrow::compute::cast(age, &DataType::Utf8).unwrap());
     let error = scorer.compile(text.schema(), &session()).err().unwrap().to_string();
@@ -228,17 +235,17 @@ fn types_may_differ_where_no_value_does() {
 }
 
 #[test]
-fn unknown_categories_are_counted_or_refused() {
+fn unknown_categories_are_counted_or_rejected() {
     let batch = batch();
     let strange = {
         let mut columns = batch.columns().to_vec();
         columns[3] = Arc::new((0..ROWS).map(|i| Some(if i == 17 { "Atlantis" } else { "Oslo" })).collect::<StringArray>());
         RecordBatch::try_new(batch.schema(), columns).unwrap()
     };
-    let lenient = train(&the_job("zero"), &batch).compile(batch.schema(), &session()).unwrap();
+    let lenient = train(&scoring_job("zero"), &batch).compile(batch.schema(), &session()).unwrap();
     lenient.score(&strange).unwrap();
     assert_eq!(lenient.unknown_categories(), [("city".to_string(), 1)].into());
-    let strict = train(&the_job("error"), &batch).compile(batch.schema(), &session()).unwrap();
+    let strict = train(&scoring_job("error"), &batch).compile(batch.schema(), &session()).unwrap();
     let error = strict.score(&strange).unwrap_err().to_string();
     assert!(error.starts_with("column `city` contains the category `Atlantis`, which was not seen in training"), "{error}");
 }
@@ -273,10 +280,10 @@ fn regression_predicts_numbers_and_adds_the_offset() {
 /// Data frames such as those of pandas store integers with missing values as floats, use dictionary-encoded strings,
 /// and have extra columns.
 #[test]
-fn rows_that_pass_by_get_the_same_bits() {
+fn streaming_scoring_matches_batch_scoring() {
     let batch = batch();
-    let scorer = train(&the_job("zero"), &batch);
-    let expected = bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
+    let scorer = train(&scoring_job("zero"), &batch);
+    let expected = probability_bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
     let with = |columns: &[(&str, ArrayRef)]| {
         let column = |(at, name): (usize, &str)| {
             let other = columns.iter().find(|(other, _)| *other == name).map(|(_, column)| Arc::clone(column));
@@ -290,39 +297,42 @@ fn rows_that_pass_by_get_the_same_bits() {
     let cast = |name: &str, to: &DataType| arrow::compute::cast(batch.column_by_name(name).unwrap(), to).unwrap();
     let dictionary = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
     let frame = with(&[("age", cast("age", &DataType::Float64)), ("city", cast("city", &dictionary))]);
-    let passing = Passing::prepared(&scorer, &frame.schema(), &default_spelling(), &session()).unwrap();
-    assert_eq!(bits(&passing.score(&frame).unwrap()), expected);
-    assert_eq!(bits(&passing.score(&frame.slice(100, 50)).unwrap()), expected[100..150]);
+    let streaming = StreamingScorer::for_prepared_rows(&scorer, &frame.schema(), &default_parse_options(), &session()).unwrap();
+    assert_eq!(probability_bits(&streaming.score(&frame).unwrap()), expected);
+    assert_eq!(probability_bits(&streaming.score(&frame.slice(100, 50)).unwrap()), expected[100..150]);
     // Score without the key column, and with an empty batch.
-    let passing = Passing::prepared(&scorer, &without(&frame, &["id"]).schema(), &default_spelling(), &session()).unwrap();
-    let names: Vec<String> = passing.schema().fields().iter().map(|f| f.name().clone()).collect();
+    let streaming =
+        StreamingScorer::for_prepared_rows(&scorer, &without(&frame, &["id"]).schema(), &default_parse_options(), &session())
+            .unwrap();
+    let names: Vec<String> = streaming.schema().fields().iter().map(|f| f.name().clone()).collect();
     assert_eq!(names, ["city", "prediction", "probability"]);
-    assert_eq!(passing.score(&without(&frame.slice(0, 0), &["id"])).unwrap().num_rows(), 0);
+    assert_eq!(streaming.score(&without(&frame.slice(0, 0), &["id"])).unwrap().num_rows(), 0);
 
     let halves = with(&[("age", Arc::new(Float64Array::from(vec![0.5; ROWS])))]);
-    let passing = Passing::prepared(&scorer, &halves.schema(), &default_spelling(), &session()).unwrap();
-    let error = passing.score(&halves).unwrap_err().to_string();
+    let streaming = StreamingScorer::for_prepared_rows(&scorer, &halves.schema(), &default_parse_options(), &session()).unwrap();
+    let error = streaming.score(&halves).unwrap_err().to_string();
     assert_eq!(error, "column `age` contains 0.5; the model expects integers");
-    let error = Passing::prepared(&scorer, &without(&frame, &["age"]).schema(), &default_spelling(), &session())
-        .err()
-        .unwrap()
-        .to_string();
+    let error =
+        StreamingScorer::for_prepared_rows(&scorer, &without(&frame, &["age"]).schema(), &default_parse_options(), &session())
+            .err()
+            .unwrap()
+            .to_string();
     assert!(error.starts_with("column `age` not found; available columns: `id`"), "{error}");
 }
 
 /// Raw table rows are prepared with the model's own query, as in training.
 #[tokio::test]
-async fn rows_of_a_table_are_prepared_as_they_pass() {
+async fn streaming_scoring_applies_the_prepare_query() {
     let batch = batch();
     let table = json!({"name": "people", "path": "people.parquet", "types": {"years": "int64", "label": "utf8"}});
     let text = "SELECT id, amount, years + 0 AS age, substr(town, 3) AS city, label FROM people WHERE years < 70";
     let mut job: Job = serde_json::from_value({
-        let mut job = serde_json::to_value(the_job("zero")).unwrap();
+        let mut job = serde_json::to_value(scoring_job("zero")).unwrap();
         (job["tables"], job["prepare"]) = (json!([table]), json!(text));
         job
     })
     .unwrap();
-    let scorer = train(&the_job("zero"), &batch);
+    let scorer = train(&scoring_job("zero"), &batch);
     let kinds = [("id", "int64"), ("amount", "float64"), ("years", "int64"), ("town", "utf8"), ("label", "utf8")];
     let columns = kinds.map(|(name, kind)| json!({"name": name, "type": kind}));
     let read = serde_json::from_value(json!({"name": "people", "reading": 2, "format": "parquet", "columns": columns})).unwrap();
@@ -333,11 +343,11 @@ async fn rows_of_a_table_are_prepared_as_they_pass() {
     let towns: StringArray = towns.as_string::<i32>().iter().map(|town| town.map(|town| format!("1 {town}"))).collect();
     let frame = [("id", column("id")), ("amount", column("amount")), ("years", years), ("town", Arc::new(towns) as ArrayRef)];
     let frame = RecordBatch::try_from_iter(frame).unwrap();
-    let passing = Passing::of_table(&scorer, &job, &frame.schema(), &session(), 0).await.unwrap();
-    let scored = passing.score(&frame).unwrap();
+    let streaming = StreamingScorer::for_table(&scorer, &job, &frame.schema(), &session(), 0).await.unwrap();
+    let scored = streaming.score(&frame).unwrap();
     assert_eq!(scored.num_rows(), ROWS);
     let found = scored.column_by_name("probability").unwrap().as_primitive::<Float64Type>();
-    let expected = bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
+    let expected = probability_bits(&scorer.compile(batch.schema(), &session()).unwrap().score(&batch).unwrap());
     let ages = batch.column_by_name("age").unwrap().as_primitive::<arrow::datatypes::Int64Type>();
     for (row, expected) in expected.into_iter().enumerate() {
         let wanted = (ages.value(row) < 70).then_some(expected);
@@ -345,6 +355,6 @@ async fn rows_of_a_table_are_prepared_as_they_pass() {
     }
 
     let general = Job { prepare: Some("SELECT avg(amount) AS amount FROM people GROUP BY town".into()), ..job };
-    let error = Passing::of_table(&scorer, &general, &frame.schema(), &session(), 0).await.err().unwrap().to_string();
+    let error = StreamingScorer::for_table(&scorer, &general, &frame.schema(), &session(), 0).await.err().unwrap().to_string();
     assert!(error.contains("cannot be evaluated row by row"), "{error}");
 }

@@ -17,11 +17,11 @@ use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode};
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use serde_json::json;
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
 
 /// Starts an S3 server with the bucket `bucket`. It stops with the test's runtime.
-async fn server(root: &std::path::Path) -> Remote {
+async fn start_s3_server(root: &std::path::Path) -> RemoteStoreConfig {
     std::fs::create_dir_all(root.join("bucket")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
     builder.set_auth(SimpleAuth::from_single("access", "secret-canary"));
@@ -39,14 +39,14 @@ async fn server(root: &std::path::Path) -> Remote {
         }
     });
     let access = json!({"access_key": "access", "secret_key": "secret-canary", "endpoint": endpoint, "allow_http": true});
-    Remote { prefix: "s3://bucket/area".into(), access: serde_json::from_value(access).unwrap() }
+    RemoteStoreConfig { prefix: "s3://bucket/area".into(), access: serde_json::from_value(access).unwrap() }
 }
 
 async fn bytes(store: &dyn ObjectStore, path: &Path) -> Bytes {
     store.get(path).await.unwrap().bytes().await.unwrap()
 }
 
-async fn conforms(store: Arc<dyn ObjectStore>, root: Path) {
+async fn check_conformance(store: Arc<dyn ObjectStore>, root: Path) {
     let store = store.as_ref();
     let (one, two) = (root.clone().join("a").join("one.bin"), root.clone().join("b").join("two bin.txt"));
     assert!(matches!(store.get(&one).await, Err(Error::NotFound { .. })));
@@ -98,25 +98,26 @@ async fn conforms(store: Arc<dyn ObjectStore>, root: Path) {
 
 #[tokio::test]
 async fn memory_conforms() {
-    conforms(Arc::new(InMemory::new()), Path::from("root")).await;
+    check_conformance(Arc::new(InMemory::new()), Path::from("root")).await;
 }
 
 #[tokio::test]
 async fn local_conforms() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let (store, root) = folder.stores.resolve(&folder.location("root")).unwrap();
-    conforms(store, root).await;
+    check_conformance(store, root).await;
 }
 
 #[tokio::test]
 async fn s3_conforms() {
     let dir = tempfile::tempdir().unwrap();
-    let stores = Stores::new(StoreOptions { remotes: vec![server(dir.path()).await], ..StoreOptions::default() }).unwrap();
+    let stores =
+        StoreRegistry::new(StoreOptions { remotes: vec![start_s3_server(dir.path()).await], ..StoreOptions::default() }).unwrap();
     let (store, root) = stores.resolve("s3://bucket/area/root").unwrap();
-    conforms(store, root).await;
+    check_conformance(store, root).await;
 }
 
-async fn helps(stores: &Stores, folder: &str) {
+async fn check_helpers(stores: &StoreRegistry, folder: &str) {
     let one = format!("{folder}/x/one");
     assert_eq!(stores.size(&one).await.unwrap(), None);
     assert!(matches!(stores.get(&one).await, Err(DataError::NotFound { .. })));
@@ -136,16 +137,17 @@ async fn helps(stores: &Stores, folder: &str) {
 
 #[tokio::test]
 async fn helpers_work_on_local_folders_and_s3() {
-    let folder = Folder::new();
-    helps(&folder.stores, &folder.stores.canonical(&folder.location("area")).unwrap()).await;
+    let folder = TestDirectory::new();
+    check_helpers(&folder.stores, &folder.stores.canonical(&folder.location("area")).unwrap()).await;
     let dir = tempfile::tempdir().unwrap();
-    let stores = Stores::new(StoreOptions { remotes: vec![server(dir.path()).await], ..StoreOptions::default() }).unwrap();
-    helps(&stores, "s3://bucket/area").await;
+    let stores =
+        StoreRegistry::new(StoreOptions { remotes: vec![start_s3_server(dir.path()).await], ..StoreOptions::default() }).unwrap();
+    check_helpers(&stores, "s3://bucket/area").await;
 }
 
 #[tokio::test]
-async fn what_somebody_was_killed_while_writing_is_no_object_and_goes_with_its_folder() {
-    let folder = Folder::new();
+async fn partial_uploads_are_not_listed_and_are_deleted_with_their_directory() {
+    let folder = TestDirectory::new();
     let jobs = folder.location("jobs");
     let log = format!("{jobs}/j/log.jsonl");
     folder.stores.put_atomic(&log, Bytes::from_static(b"line")).await.unwrap();
@@ -160,7 +162,7 @@ async fn what_somebody_was_killed_while_writing_is_no_object_and_goes_with_its_f
 
 #[tokio::test]
 async fn only_one_of_many_writers_creates_an_object() {
-    let folder = Folder::new();
+    let folder = TestDirectory::new();
     let location = folder.location("race");
     let writes = (0..16).map(|i| folder.stores.put_if_absent(&location, Bytes::from(vec![i; 1000])));
     let wrote = futures::future::try_join_all(writes).await.unwrap();
@@ -170,21 +172,21 @@ async fn only_one_of_many_writers_creates_an_object() {
 }
 
 #[tokio::test]
-async fn a_dataset_on_s3_is_the_local_one_and_pinned() {
-    let folder = Folder::new();
+async fn s3_dataset_matches_the_local_one_and_is_pinned() {
+    let folder = TestDirectory::new();
     write_table(&folder, "data");
     let dir = tempfile::tempdir().unwrap();
-    let prefix = server(dir.path()).await;
-    let stores = Stores::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
+    let prefix = start_s3_server(dir.path()).await;
+    let stores = StoreRegistry::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
     for location in folder.stores.list(&folder.location("data")).await.unwrap() {
         let name = location.split("/data/").last().unwrap();
         let bytes = folder.stores.get(&location).await.unwrap();
         stores.put_atomic(&format!("s3://bucket/area/data/{name}"), bytes).await.unwrap();
     }
     let more = json!({"shard_rows": 64, "prepare": "SELECT * FROM t WHERE amount > 0"});
-    let local = ready(&folder, &folder.job("data", more.clone())).await;
+    let local = prepare_dataset(&folder, &folder.job("data", more.clone())).await;
     let planned = sheaf_dataflow::plan::plan(&job("s3://bucket/area/data/", more), &stores, NOW_NS).await.unwrap();
-    let remote = meet(planned, &stores, "s3://bucket/area/out").await.unwrap();
+    let remote = run_required_pass(planned, &stores, "s3://bucket/area/out").await.unwrap();
     assert_eq!(read_all(&remote, &stores).await, read_all(&local, &folder.stores).await);
 
     let changed = &remote.files[3].location;
@@ -196,15 +198,15 @@ async fn a_dataset_on_s3_is_the_local_one_and_pinned() {
 }
 
 #[tokio::test]
-async fn secrets_do_not_show() {
+async fn secrets_are_redacted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut prefix = server(dir.path()).await;
+    let mut prefix = start_s3_server(dir.path()).await;
     let options = StoreOptions { remotes: vec![prefix.clone()], ..StoreOptions::default() };
-    let stores = Stores::new(options.clone()).unwrap();
+    let stores = StoreRegistry::new(options.clone()).unwrap();
     assert!(!format!("{options:?} {stores:?}").contains("canary"), "{stores:?}");
     let text = serde_json::to_string(&prefix.access).unwrap();
     prefix.access = serde_json::from_str(&text.replace("secret-canary", "wrong")).unwrap();
-    let stores = Stores::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
+    let stores = StoreRegistry::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
     let error = stores.get("s3://bucket/area/x").await.unwrap_err();
-    assert!(!error.retryable(), "{error:?}");
+    assert!(!error.is_retryable(), "{error:?}");
 }

@@ -14,7 +14,7 @@ pub fn schema(columns: &[(&str, DataType, bool)]) -> SchemaRef {
 }
 
 /// Returns the type of timestamp columns: microseconds in UTC.
-pub fn moment() -> DataType {
+pub fn timestamp_type() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
@@ -44,27 +44,27 @@ pub fn floats_or_null(values: impl Iterator<Item = Option<f64>>) -> ArrayRef {
 }
 
 /// Builds a string array.
-pub fn texts(values: impl Iterator<Item = &'static str>) -> ArrayRef {
+pub fn strings(values: impl Iterator<Item = &'static str>) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(values))
 }
 
 /// Builds a nullable string array.
-pub fn texts_or_null(values: impl Iterator<Item = Option<&'static str>>) -> ArrayRef {
+pub fn strings_or_null(values: impl Iterator<Item = Option<&'static str>>) -> ArrayRef {
     Arc::new(values.collect::<StringArray>())
 }
 
 /// Builds a Boolean array.
-pub fn truths(values: impl Iterator<Item = bool>) -> ArrayRef {
-    truths_or_null(values.map(Some))
+pub fn booleans(values: impl Iterator<Item = bool>) -> ArrayRef {
+    booleans_or_null(values.map(Some))
 }
 
 /// Builds a nullable Boolean array.
-pub fn truths_or_null(values: impl Iterator<Item = Option<bool>>) -> ArrayRef {
+pub fn booleans_or_null(values: impl Iterator<Item = Option<bool>>) -> ArrayRef {
     Arc::new(values.collect::<BooleanArray>())
 }
 
 /// Builds a UTC timestamp array from microseconds since the Unix epoch.
-pub fn moments(values: impl Iterator<Item = i64>) -> ArrayRef {
+pub fn timestamps(values: impl Iterator<Item = i64>) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from_iter_values(values).with_timezone("UTC"))
 }
 

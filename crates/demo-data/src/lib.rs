@@ -9,8 +9,8 @@ mod churn;
 mod click_logs;
 mod demand;
 mod diabetes_risk;
-mod draw;
-mod folder;
+mod output_directory;
+mod sampling;
 mod search_ranking;
 mod vehicle_sensors;
 mod writer;
@@ -32,76 +32,77 @@ const MAX_ROWS: u64 = 1_000_000_000_000;
 const MAX_FILES: u32 = 99_999;
 
 /// Description of a dataset that can be generated.
-pub struct Dataset {
+pub struct DemoDataset {
     /// Name on the command line.
     pub name: &'static str,
     /// One-line description for `--help`.
     pub about: &'static str,
     /// Plural noun for what the size counts, such as "patients".
-    pub counts: &'static str,
+    pub size_noun: &'static str,
     /// Default size, at which the demo runs in seconds.
-    pub rows: u64,
+    pub default_size: u64,
     /// Table names, starting with the main table. A single table is written to the output directory itself; several
     /// tables get one subdirectory each.
     pub tables: &'static [&'static str],
-    build: fn(rows: u64, seed: u64) -> Vec<Box<dyn Table>>,
+    build: fn(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>>,
 }
 
 /// All available datasets.
-pub const DATASETS: &[Dataset] = &[
-    Dataset {
+pub const DATASETS: &[DemoDataset] = &[
+    DemoDataset {
         name: "card-fraud",
         about: "fraud detection: six months of card transactions with 0.2-0.5% fraud, skewed merchants, heavy tails and nulls",
-        counts: "transactions",
-        rows: 1_000_000,
+        size_noun: "transactions",
+        default_size: 1_000_000,
         tables: card_fraud::TABLES,
         build: card_fraud::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "churn",
         about: "churn prediction: meal kit subscribers with five event tables; predict who cancels within a month",
-        counts: "customers",
-        rows: 4_000,
+        size_noun: "customers",
+        default_size: 4_000,
         tables: churn::TABLES,
         build: churn::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "click-logs",
         about: "click-through prediction: ad impressions with 13 count and 26 categorical features of up to millions of values",
-        counts: "impressions",
-        rows: 500_000,
+        size_noun: "impressions",
+        default_size: 500_000,
         tables: click_logs::TABLES,
         build: click_logs::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "demand",
         about: "demand forecasting: two years of daily bakery sales per product, without rows for closed days",
-        counts: "products",
-        rows: 300,
+        size_noun: "products",
+        default_size: 300,
         tables: demand::TABLES,
         build: demand::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "diabetes-risk",
         about: "risk prediction: patients with visits, lab results, medications and diagnoses; predict diabetes within five years",
-        counts: "patients",
-        rows: 50_000,
+        size_noun: "patients",
+        default_size: 50_000,
         tables: diabetes_risk::TABLES,
         build: diabetes_risk::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "search-ranking",
         about: "learning to rank: results of a shop's search queries, with relevance grades from 0 to 4",
-        counts: "queries",
-        rows: 5_000,
+        size_noun: "queries",
+        default_size: 5_000,
         tables: search_ranking::TABLES,
         build: search_ranking::tables,
     },
-    Dataset {
+    DemoDataset {
         name: "vehicle-sensors",
-        about: "predictive maintenance: van sensor readings every 20 minutes; predict the distance until the drive belt is replaced",
-        counts: "readings",
-        rows: 500_000,
+        about: "predictive maintenance: van sensor readings every 20 minutes; predict the distance until the drive belt is \
+             replaced",
+        size_noun: "readings",
+        default_size: 500_000,
         tables: vehicle_sensors::TABLES,
         build: vehicle_sensors::tables,
     },
@@ -127,7 +128,7 @@ pub struct GenerateOptions {
 
 /// Summary of a generated dataset.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Generated {
+pub struct GenerationSummary {
     /// Total number of rows in all tables.
     pub rows: u64,
     /// Total number of files in all tables.
@@ -139,35 +140,35 @@ pub struct Generated {
 }
 
 /// Receives progress updates during generation.
-pub trait Watch: Sync {
+pub trait GenerationProgress: Sync {
     /// Reports the start of a table with `units` units. `noun` is their plural name, such as "patients".
-    fn table(&self, name: &str, units: u64, noun: &'static str);
+    fn start_table(&self, name: &str, units: u64, noun: &'static str);
     /// Reports that `units` more units were generated. Called from several threads.
-    fn made(&self, units: u64);
+    fn advance(&self, units: u64);
 }
 
-impl<F: Fn(u64) + Sync> Watch for F {
-    fn table(&self, _: &str, _: u64, _: &'static str) {}
+impl<F: Fn(u64) + Sync> GenerationProgress for F {
+    fn start_table(&self, _: &str, _: u64, _: &'static str) {}
 
-    fn made(&self, units: u64) {
+    fn advance(&self, units: u64) {
         self(units);
     }
 }
 
 /// File format of a generated table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Layout {
+enum TableLayout {
     /// The requested number of Parquet files.
     Parquet,
     /// One CSV file with a header, like master data exported from another system.
     Csv,
 }
 
-impl Layout {
+impl TableLayout {
     fn extension(self) -> &'static str {
         match self {
-            Layout::Parquet => "parquet",
-            Layout::Csv => "csv",
+            TableLayout::Parquet => "parquet",
+            TableLayout::Csv => "csv",
         }
     }
 }
@@ -176,7 +177,7 @@ impl Layout {
 ///
 /// A unit is the smallest set of rows that is generated together, such as one row or all rows of a patient. Units are
 /// independent and can be generated in any order.
-trait Table: Sync {
+trait TableGenerator: Sync {
     /// Returns the table name, which is listed in the dataset's `tables`.
     fn name(&self) -> &'static str;
     /// Returns the schema of every batch.
@@ -192,8 +193,8 @@ trait Table: Sync {
         1
     }
     /// Returns the file format.
-    fn layout(&self) -> Layout {
-        Layout::Parquet
+    fn layout(&self) -> TableLayout {
+        TableLayout::Parquet
     }
     /// Generates the rows of a range of units.
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch>;
@@ -203,7 +204,7 @@ trait Table: Sync {
 ///
 /// # Errors
 /// Fails if there is no dataset with that name.
-pub fn dataset(name: &str) -> anyhow::Result<&'static Dataset> {
+pub fn find_dataset(name: &str) -> anyhow::Result<&'static DemoDataset> {
     let Some(found) = DATASETS.iter().find(|d| d.name == name) else {
         let known: Vec<&str> = DATASETS.iter().map(|d| d.name).collect();
         bail!("unknown dataset `{name}`; available datasets: {}", known.join(", "))
@@ -215,78 +216,80 @@ pub fn dataset(name: &str) -> anyhow::Result<&'static Dataset> {
 ///
 /// # Errors
 /// Fails if an option is out of range, if an output directory contains unrelated files, or on an I/O error.
-pub fn generate(options: &GenerateOptions, watch: &dyn Watch) -> anyhow::Result<Generated> {
-    let dataset = dataset(&options.name)?;
+pub fn generate(options: &GenerateOptions, progress: &dyn GenerationProgress) -> anyhow::Result<GenerationSummary> {
+    let dataset = find_dataset(&options.name)?;
     ensure!(
         (1..=MAX_ROWS).contains(&options.rows),
         "cannot generate {} {}: the number must be from 1 to {}",
         number_format::count(options.rows),
-        dataset.counts,
+        dataset.size_noun,
         number_format::count(MAX_ROWS)
     );
     let tables = (dataset.build)(options.rows, options.seed);
-    let plans: Vec<writer::Plan> = tables.iter().map(|t| plan(options, t.as_ref())).collect::<anyhow::Result<_>>()?;
+    let plans: Vec<writer::TableWritePlan> =
+        tables.iter().map(|t| write_plan(options, t.as_ref())).collect::<anyhow::Result<_>>()?;
     // Claim all directories first, so that a conflict is found before any data is written.
     let mut folders = Vec::new();
     for (table, plan) in tables.iter().zip(&plans) {
-        let path = path(options, dataset, table.name());
-        folders.push(folder::Folder::claim(options, &path, plan.file_names(table.layout()))?);
+        let path = table_directory(options, dataset, table.name());
+        folders.push(output_directory::OutputDirectory::claim(options, &path, plan.file_names(table.layout()))?);
     }
     let mut written = Vec::new();
     for ((table, plan), folder) in tables.iter().zip(plans).zip(folders) {
-        watch.table(table.name(), plan.units, table.noun());
-        let tally = writer::write(table.as_ref(), &plan, &folder, &|units| watch.made(units))
+        progress.start_table(table.name(), plan.units, table.noun());
+        let tally = writer::write(table.as_ref(), &plan, &folder, &|units| progress.advance(units))
             .with_context(|| format!("generate {} of {} in `{}`", table.name(), options.name, options.out.display()))?;
         folder.finish()?;
-        written.push(Written { name: table.name(), schema: table.schema(), files: plan.files, tally });
+        written.push(WrittenTable { name: table.name(), schema: table.schema(), files: plan.files, tally });
     }
-    Ok(Generated {
+    Ok(GenerationSummary {
         rows: written.iter().map(|w| w.tally.rows).sum(),
         files: written.iter().map(|w| w.files).sum(),
         bytes: written.iter().map(|w| w.tally.bytes).sum(),
-        facts: facts(options, &written),
+        facts: summary_statistics(options, &written),
     })
 }
 
 /// A table that has been written to disk.
-struct Written {
+struct WrittenTable {
     name: &'static str,
     schema: SchemaRef,
     files: u32,
-    tally: writer::Tally,
+    tally: writer::TableWriteStats,
 }
 
 /// Returns the output directory of a table.
-fn path(options: &GenerateOptions, dataset: &Dataset, table: &str) -> PathBuf {
+fn table_directory(options: &GenerateOptions, dataset: &DemoDataset, table: &str) -> PathBuf {
     if dataset.tables.len() == 1 { options.out.clone() } else { options.out.join(table) }
 }
 
-fn plan(options: &GenerateOptions, table: &dyn Table) -> anyhow::Result<writer::Plan> {
+fn write_plan(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::Result<writer::TableWritePlan> {
     let threads = match options.threads {
         0 => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
         n => n,
     };
     let units = table.units();
-    Ok(writer::Plan { units, rows_per_unit: table.rows_per_unit(), files: files(options, table)?, threads })
+    Ok(writer::TableWritePlan { units, rows_per_unit: table.rows_per_unit(), files: file_count(options, table)?, threads })
 }
 
-fn files(options: &GenerateOptions, table: &dyn Table) -> anyhow::Result<u32> {
+fn file_count(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::Result<u32> {
     let units = table.units();
     let rows = units.saturating_mul(table.rows_per_unit());
-    let usual = rows.div_ceil(ROWS_PER_FILE).max(4).min(units).min(u64::from(MAX_FILES)) as u32;
-    let files = options.files.unwrap_or(usual);
+    let default_files = rows.div_ceil(ROWS_PER_FILE).max(4).min(units).min(u64::from(MAX_FILES)) as u32;
+    let files = options.files.unwrap_or(default_files);
     ensure!(
         (1..=MAX_FILES).contains(&files) && u64::from(files) <= units,
-        "cannot write {} {noun} into {files} files: the number of files must be from 1 to {MAX_FILES}, and at most the number of {noun}",
+        "cannot write {} {noun} into {files} files: the number of files must be from 1 to {MAX_FILES}, and at most the \
+         number of {noun}",
         number_format::count(units),
         noun = table.noun()
     );
-    Ok(if table.layout() == Layout::Csv { 1 } else { files })
+    Ok(if table.layout() == TableLayout::Csv { 1 } else { files })
 }
 
 /// Returns the statistics to display: rows, files, size and seed, the rate of true values in each Boolean column, and
 /// the null rate of each column that has nulls.
-fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)> {
+fn summary_statistics(options: &GenerateOptions, written: &[WrittenTable]) -> Vec<(String, String)> {
     let mut facts = match written {
         [only] => {
             vec![
@@ -294,7 +297,7 @@ fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)
                 ("files".to_owned(), number_format::count(u64::from(only.files))),
             ]
         }
-        several => several.iter().map(Written::size).collect(),
+        several => several.iter().map(WrittenTable::size).collect(),
     };
     facts.push(("size".to_owned(), number_format::bytes(written.iter().map(|w| w.tally.bytes).sum())));
     facts.push(("seed".to_owned(), options.seed.to_string()));
@@ -306,7 +309,7 @@ fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)
     facts
 }
 
-impl Written {
+impl WrittenTable {
     fn size(&self) -> (String, String) {
         let files = number_format::count(u64::from(self.files));
         let noun = if self.files == 1 { "file" } else { "files" };
@@ -325,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_dataset_makes_the_tables_that_it_names() {
+    fn every_dataset_generates_its_declared_tables() {
         for dataset in DATASETS {
             let names: Vec<&str> = (dataset.build)(1_000, 1).iter().map(|t| t.name()).collect();
             assert_eq!(names, dataset.tables, "{}", dataset.name);
@@ -333,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn every_table_can_be_made_in_parts() {
+    fn batches_do_not_depend_on_how_units_are_split() {
         for table in DATASETS.iter().flat_map(|d| (d.build)(3_000, 1)) {
             let units = table.units().min(40);
             let whole = table.batch(0..units).expect("a batch");

@@ -14,8 +14,8 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
-use super::folder::Folder;
-use super::{Layout, Table};
+use super::output_directory::OutputDirectory;
+use super::{TableGenerator, TableLayout};
 
 /// Number of rows per Parquet row group.
 const ROW_GROUP_ROWS: usize = 100_000;
@@ -23,7 +23,7 @@ const ROW_GROUP_ROWS: usize = 100_000;
 const BATCH_ROWS: u64 = 8_192;
 
 /// The division of a table into files and threads.
-pub struct Plan {
+pub struct TableWritePlan {
     /// Number of units in the table.
     pub units: u64,
     /// Approximate number of rows per unit.
@@ -34,16 +34,16 @@ pub struct Plan {
     pub threads: usize,
 }
 
-impl Plan {
+impl TableWritePlan {
     /// Returns the file names in order.
-    pub fn file_names(&self, layout: Layout) -> Vec<String> {
+    pub fn file_names(&self, layout: TableLayout) -> Vec<String> {
         (0..self.files).map(|file| format!("part-{file:05}.{}", layout.extension())).collect()
     }
 
     /// Returns the range of units in a file. Units are divided as evenly as possible.
-    fn units_of(&self, file: u32) -> Range<u64> {
-        let edge = |file: u32| (u128::from(self.units) * u128::from(file) / u128::from(self.files)) as u64;
-        edge(file)..edge(file + 1)
+    fn unit_range(&self, file: u32) -> Range<u64> {
+        let first_unit = |file: u32| (u128::from(self.units) * u128::from(file) / u128::from(self.files)) as u64;
+        first_unit(file)..first_unit(file + 1)
     }
 
     fn units_per_batch(&self) -> u64 {
@@ -53,7 +53,7 @@ impl Plan {
 
 /// Statistics collected while writing a table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct TableWriteStats {
     /// Number of rows.
     pub rows: u64,
     /// Total size of the files in bytes.
@@ -64,7 +64,7 @@ pub struct Tally {
     pub trues: Vec<Option<u64>>,
 }
 
-impl Tally {
+impl TableWriteStats {
     fn count(&mut self, batch: &RecordBatch) {
         let fields = batch.schema_ref().fields();
         let nulls = batch.columns().iter().zip(fields).map(|(c, f)| f.is_nullable().then(|| c.null_count() as u64));
@@ -96,12 +96,17 @@ fn add_counts(into: &mut Vec<Option<u64>>, from: &[Option<u64>]) {
 /// Writes all files of a table. The first error stops the other threads at their next batch.
 ///
 /// `progress` is called from several threads with the number of units just generated.
-pub fn write(table: &dyn Table, plan: &Plan, folder: &Folder, progress: &(dyn Fn(u64) + Sync)) -> anyhow::Result<Tally> {
+pub fn write(
+    table: &dyn TableGenerator,
+    plan: &TableWritePlan,
+    folder: &OutputDirectory,
+    progress: &(dyn Fn(u64) + Sync),
+) -> anyhow::Result<TableWriteStats> {
     let next = AtomicU32::new(0);
     let stop = AtomicBool::new(false);
     let threads = plan.threads.clamp(1, plan.files as usize);
     let work = || {
-        let mut tally = Tally::default();
+        let mut tally = TableWriteStats::default();
         while !stop.load(Ordering::Relaxed) {
             let file = next.fetch_add(1, Ordering::Relaxed);
             if file >= plan.files {
@@ -113,11 +118,11 @@ pub fn write(table: &dyn Table, plan: &Plan, folder: &Folder, progress: &(dyn Fn
         }
         anyhow::Ok(tally)
     };
-    let results: Vec<anyhow::Result<Tally>> = std::thread::scope(|scope| {
+    let results: Vec<anyhow::Result<TableWriteStats>> = std::thread::scope(|scope| {
         let handles: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         handles.into_iter().map(|h| h.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     });
-    let mut total = Tally::default();
+    let mut total = TableWriteStats::default();
     for tally in results {
         total.add(&tally?);
     }
@@ -125,21 +130,21 @@ pub fn write(table: &dyn Table, plan: &Plan, folder: &Folder, progress: &(dyn Fn
 }
 
 struct FileJob<'a> {
-    table: &'a dyn Table,
-    plan: &'a Plan,
+    table: &'a dyn TableGenerator,
+    plan: &'a TableWritePlan,
     file: u32,
-    folder: &'a Folder,
+    folder: &'a OutputDirectory,
     stop: &'a AtomicBool,
     progress: &'a (dyn Fn(u64) + Sync),
 }
 
 impl FileJob<'_> {
-    fn write(self) -> anyhow::Result<Tally> {
-        let path = self.folder.temporary(self.file);
+    fn write(self) -> anyhow::Result<TableWriteStats> {
+        let path = self.folder.temporary_path(self.file);
         let file = File::create(&path).with_context(|| format!("create `{}`", path.display()))?;
-        let mut output = Output::new(file, self.table)?;
-        let mut tally = Tally::default();
-        let units = self.plan.units_of(self.file);
+        let mut output = FileWriter::new(file, self.table)?;
+        let mut tally = TableWriteStats::default();
+        let units = self.plan.unit_range(self.file);
         let mut start = units.start;
         while start < units.end && !self.stop.load(Ordering::Relaxed) {
             let end = (start + self.plan.units_per_batch()).min(units.end);
@@ -159,16 +164,18 @@ impl FileJob<'_> {
 }
 
 /// An open Parquet or CSV file writer.
-enum Output {
+enum FileWriter {
     Parquet(Box<ArrowWriter<File>>),
     Csv(Box<arrow::csv::Writer<BufWriter<File>>>),
 }
 
-impl Output {
-    fn new(file: File, table: &dyn Table) -> anyhow::Result<Self> {
+impl FileWriter {
+    fn new(file: File, table: &dyn TableGenerator) -> anyhow::Result<Self> {
         Ok(match table.layout() {
-            Layout::Parquet => Self::Parquet(Box::new(ArrowWriter::try_new(file, table.schema(), Some(properties()?))?)),
-            Layout::Csv => Self::Csv(Box::new(arrow::csv::WriterBuilder::new().with_header(true).build(BufWriter::new(file)))),
+            TableLayout::Parquet => Self::Parquet(Box::new(ArrowWriter::try_new(file, table.schema(), Some(properties()?))?)),
+            TableLayout::Csv => {
+                Self::Csv(Box::new(arrow::csv::WriterBuilder::new().with_header(true).build(BufWriter::new(file))))
+            }
         })
     }
 
@@ -201,10 +208,10 @@ mod tests {
     #[test]
     fn files_cover_all_units_once() {
         for (units, files) in [(10, 3), (7, 7), (1_000_000_000_000, 99_999), (5, 1)] {
-            let plan = Plan { units, rows_per_unit: 1, files, threads: 1 };
+            let plan = TableWritePlan { units, rows_per_unit: 1, files, threads: 1 };
             let mut next = 0;
             for file in 0..files {
-                let range = plan.units_of(file);
+                let range = plan.unit_range(file);
                 assert!(range.start == next && range.end > range.start);
                 next = range.end;
             }
@@ -213,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn large_units_are_made_a_few_at_a_time() {
-        let plan = |rows_per_unit| Plan { units: 1, rows_per_unit, files: 1, threads: 1 };
+    fn batches_hold_fewer_large_units() {
+        let plan = |rows_per_unit| TableWritePlan { units: 1, rows_per_unit, files: 1, threads: 1 };
         assert_eq!(plan(1).units_per_batch(), 8_192);
         assert_eq!(plan(2_500).units_per_batch(), 3);
         assert_eq!(plan(1_000_000).units_per_batch(), 1);

@@ -11,13 +11,13 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Float64Type, Int64Type, TimestampMicrosecondType};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use sheaf_demo_data::{DATASETS, GenerateOptions, Generated, generate};
+use sheaf_demo_data::{DATASETS, GenerateOptions, GenerationSummary, generate};
 
 fn options(out: &Path) -> GenerateOptions {
     GenerateOptions { name: "card-fraud".into(), rows: 20_011, seed: 7, out: out.into(), files: None, threads: 1 }
 }
 
-fn quietly(options: &GenerateOptions) -> anyhow::Result<Generated> {
+fn generate_quietly(options: &GenerateOptions) -> anyhow::Result<GenerationSummary> {
     generate(options, &|_| {})
 }
 
@@ -42,18 +42,18 @@ fn read(folder: &Path) -> RecordBatch {
 fn columns_do_not_depend_on_threads_or_files() {
     let folder = tempfile::tempdir().unwrap();
     let one = folder.path().join("one");
-    let written = quietly(&GenerateOptions { files: Some(1), ..options(&one) }).unwrap();
+    let written = generate_quietly(&GenerateOptions { files: Some(1), ..options(&one) }).unwrap();
     assert_eq!((written.rows, written.files), (20_011, 1));
     let expected = read(&one);
     assert_eq!(expected.num_rows(), 20_011);
     for (files, threads) in [(None, 1), (Some(7), 3), (Some(13), 0)] {
         let out = folder.path().join(format!("{files:?}-{threads}"));
-        let written = quietly(&GenerateOptions { files, threads, ..options(&out) }).unwrap();
+        let written = generate_quietly(&GenerateOptions { files, threads, ..options(&out) }).unwrap();
         assert_eq!(written.files as usize, self::files(&out).len());
         assert_eq!(read(&out), expected, "{files:?} files, {threads} threads");
     }
     let other = folder.path().join("other");
-    quietly(&GenerateOptions { seed: 8, ..options(&other) }).unwrap();
+    generate_quietly(&GenerateOptions { seed: 8, ..options(&other) }).unwrap();
     assert_ne!(read(&other), expected);
 }
 
@@ -61,18 +61,18 @@ fn columns_do_not_depend_on_threads_or_files() {
 #[test]
 fn values_are_pinned() {
     let folder = tempfile::tempdir().unwrap();
-    quietly(&options(folder.path())).unwrap();
+    generate_quietly(&options(folder.path())).unwrap();
     let rows = read(folder.path());
     let column = |name: &str| rows.column_by_name(name).unwrap();
-    let whole = |name: &str| column(name).as_primitive::<Int64Type>().values();
+    let integers = |name: &str| column(name).as_primitive::<Int64Type>().values();
     let scaled = |name: &str, by: f64| -> i64 {
         column(name).as_primitive::<Float64Type>().iter().flatten().map(|v| (v * by).round() as i64).sum()
     };
-    assert_eq!(whole("transaction_id")[12_345], 12_346);
+    assert_eq!(integers("transaction_id")[12_345], 12_346);
     assert_eq!(column("at").as_primitive::<TimestampMicrosecondType>().value(12_345), 1_776_878_731_776_175);
     assert_eq!(column("category").as_string::<i32>().value(12_345), "electronics");
-    assert_eq!(whole("merchant_id").iter().sum::<i64>(), 260_502_590);
-    assert_eq!(whole("card_id").iter().sum::<i64>(), 8_012_350_893);
+    assert_eq!(integers("merchant_id").iter().sum::<i64>(), 260_502_590);
+    assert_eq!(integers("card_id").iter().sum::<i64>(), 8_012_350_893);
     assert_eq!(scaled("amount", 100.0), 110_615_536);
     assert_eq!(scaled("distance_km", 10.0), 19_510_322);
     assert_eq!(scaled("device_score", 1_000.0), 14_112_180);
@@ -80,7 +80,7 @@ fn values_are_pinned() {
 }
 
 #[test]
-fn facts_say_what_was_written() {
+fn summary_matches_the_written_files() {
     let folder = tempfile::tempdir().unwrap();
     let seen = AtomicU64::new(0);
     let count = |rows: u64| {
@@ -114,26 +114,26 @@ fn facts_say_what_was_written() {
 }
 
 #[test]
-fn own_folders_are_replaced_and_those_of_others_refused() {
+fn generated_directories_are_replaced_and_others_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("data");
-    quietly(&GenerateOptions { files: Some(5), ..options(&out) }).unwrap();
-    quietly(&GenerateOptions { files: Some(2), rows: 100, ..options(&out) }).unwrap();
+    generate_quietly(&GenerateOptions { files: Some(5), ..options(&out) }).unwrap();
+    generate_quietly(&GenerateOptions { files: Some(2), rows: 100, ..options(&out) }).unwrap();
     assert_eq!(files(&out).len(), 2);
     fs::write(out.join("notes.txt"), "mine").unwrap();
-    let error = quietly(&options(&out)).unwrap_err().to_string();
+    let error = generate_quietly(&options(&out)).unwrap_err().to_string();
     assert!(error.contains("contains `notes.txt`, which was not written by `sheaf data generate`"), "{error}");
     assert_eq!(read(&out).num_rows(), 100, "nothing was touched");
 
     let foreign = folder.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("part-00000.parquet"), "not ours").unwrap();
-    let error = quietly(&options(&foreign)).unwrap_err().to_string();
+    let error = generate_quietly(&options(&foreign)).unwrap_err().to_string();
     assert!(error.contains("contains `part-00000.parquet`"), "{error}");
 
     let file = folder.path().join("file");
     fs::write(&file, "a file").unwrap();
-    let error = format!("{:#}", quietly(&options(&file)).unwrap_err());
+    let error = format!("{:#}", generate_quietly(&options(&file)).unwrap_err());
     assert!(error.contains("create directory"), "{error}");
 }
 
@@ -145,30 +145,31 @@ fn an_interrupted_run_can_be_repeated() {
     let left: Vec<String> = fs::read_dir(folder.path()).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
     assert!(left.iter().any(|name| name.ends_with(".tmp")), "{left:?}");
     assert!(files(folder.path()).is_empty(), "no half file has its final name");
-    quietly(&options(folder.path())).unwrap();
+    generate_quietly(&options(folder.path())).unwrap();
     assert_eq!(read(folder.path()).num_rows(), 20_011);
     let left = fs::read_dir(folder.path()).unwrap().filter(|e| e.as_ref().unwrap().path().extension().unwrap() == "tmp");
     assert_eq!(left.count(), 0);
 }
 
 #[test]
-fn bad_options_are_refused_with_the_remedy() {
+fn invalid_options_are_rejected_with_a_hint() {
     let folder = tempfile::tempdir().unwrap();
-    let refused = |change: &dyn Fn(&mut GenerateOptions), message: &str| {
+    let assert_rejected = |change: &dyn Fn(&mut GenerateOptions), message: &str| {
         let mut options = options(&folder.path().join("never"));
         change(&mut options);
-        let error = quietly(&options).unwrap_err().to_string();
+        let error = generate_quietly(&options).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
         assert!(!options.out.exists(), "nothing is created for invalid options");
     };
-    refused(&|o| o.rows = 0, "cannot generate 0 transactions: the number must be from 1 to 1,000,000,000,000");
-    refused(
+    assert_rejected(&|o| o.rows = 0, "cannot generate 0 transactions: the number must be from 1 to 1,000,000,000,000");
+    assert_rejected(
         &|o| o.name = "card-frauds".into(),
-        "unknown dataset `card-frauds`; available datasets: card-fraud, churn, click-logs, demand, diabetes-risk, search-ranking, vehicle-sensors",
+        "unknown dataset `card-frauds`; available datasets: card-fraud, churn, click-logs, demand, diabetes-risk, \
+         search-ranking, vehicle-sensors",
     );
-    refused(&|o| o.files = Some(0), "cannot write 20,011 rows into 0 files");
-    refused(&|o| (o.rows, o.files) = (3, Some(4)), "cannot write 3 rows into 4 files");
-    refused(
+    assert_rejected(&|o| o.files = Some(0), "cannot write 20,011 rows into 0 files");
+    assert_rejected(&|o| (o.rows, o.files) = (3, Some(4)), "cannot write 3 rows into 4 files");
+    assert_rejected(
         &|o| (o.name, o.files) = ("vehicle-sensors".into(), Some(11)),
         "cannot write 10 vehicles into 11 files: the number of files must be from 1 to 99999, and at most the number of vehicles",
     );
@@ -179,13 +180,13 @@ fn small_sizes_work() {
     let folder = tempfile::tempdir().unwrap();
     for rows in [1, 2, 3, 5] {
         let out = folder.path().join(rows.to_string());
-        let written = quietly(&GenerateOptions { rows, ..options(&out) }).unwrap();
+        let written = generate_quietly(&GenerateOptions { rows, ..options(&out) }).unwrap();
         assert_eq!(u64::from(written.files), rows.min(4));
         assert_eq!(read(&out).num_rows() as u64, rows);
     }
 }
 
-fn several(name: &str, rows: u64, out: &Path) -> GenerateOptions {
+fn dataset_options(name: &str, rows: u64, out: &Path) -> GenerateOptions {
     GenerateOptions { name: name.into(), rows, ..options(out) }
 }
 
@@ -210,10 +211,10 @@ fn tables_do_not_depend_on_threads_or_files() {
     for (name, rows) in [("diabetes-risk", 1_003), ("vehicle-sensors", 12_007)] {
         let folder = tempfile::tempdir().unwrap();
         let (one, four, other) = (folder.path().join("one"), folder.path().join("four"), folder.path().join("other"));
-        let written = quietly(&several(name, rows, &one)).unwrap();
-        quietly(&GenerateOptions { threads: 4, ..several(name, rows, &four) }).unwrap();
+        let written = generate_quietly(&dataset_options(name, rows, &one)).unwrap();
+        generate_quietly(&GenerateOptions { threads: 4, ..dataset_options(name, rows, &four) }).unwrap();
         assert!(contents(&one) == contents(&four), "{name}: the files differ with four threads");
-        quietly(&GenerateOptions { threads: 3, files: Some(7), ..several(name, rows, &other) }).unwrap();
+        generate_quietly(&GenerateOptions { threads: 3, files: Some(7), ..dataset_options(name, rows, &other) }).unwrap();
         let dataset = DATASETS.iter().find(|d| d.name == name).unwrap();
         let mut all = 0;
         for table in dataset.tables {
@@ -230,15 +231,15 @@ fn tables_do_not_depend_on_threads_or_files() {
             all += rows.num_rows() as u64;
         }
         assert_eq!(written.rows, all);
-        quietly(&GenerateOptions { seed: 8, ..several(name, rows, &other) }).unwrap();
+        generate_quietly(&GenerateOptions { seed: 8, ..dataset_options(name, rows, &other) }).unwrap();
         assert!(contents(&one) != contents(&other));
     }
 }
 
 #[test]
-fn facts_of_several_tables_say_which() {
+fn multi_table_summary_names_each_table() {
     let folder = tempfile::tempdir().unwrap();
-    let written = quietly(&several("diabetes-risk", 500, folder.path())).unwrap();
+    let written = generate_quietly(&dataset_options("diabetes-risk", 500, folder.path())).unwrap();
     let names: Vec<&str> = written.facts.iter().map(|(name, _)| name.as_str()).collect();
     let tables = ["patients", "visits", "lab_results", "medications", "diagnoses"];
     assert_eq!(names[..5], tables);
@@ -263,12 +264,12 @@ fn facts_of_several_tables_say_which() {
 
 /// A table directory with unrelated files is rejected before any table is written.
 #[test]
-fn a_table_of_somebody_else_is_left_alone() {
+fn unrelated_table_directory_is_not_modified() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("data");
     fs::create_dir_all(out.join("diagnoses")).unwrap();
     fs::write(out.join("diagnoses/notes.txt"), "mine").unwrap();
-    let error = quietly(&several("diabetes-risk", 100, &out)).unwrap_err().to_string();
+    let error = generate_quietly(&dataset_options("diabetes-risk", 100, &out)).unwrap_err().to_string();
     assert!(error.contains("contains `notes.txt`"), "{error}");
     assert!(files(&out.join("visits")).is_empty());
 }
@@ -277,8 +278,8 @@ fn a_table_of_somebody_else_is_left_alone() {
 #[test]
 fn values_of_several_tables_are_pinned() {
     let folder = tempfile::tempdir().unwrap();
-    quietly(&several("diabetes-risk", 1_000, folder.path())).unwrap();
-    quietly(&several("vehicle-sensors", 12_000, folder.path())).unwrap();
+    generate_quietly(&dataset_options("diabetes-risk", 1_000, folder.path())).unwrap();
+    generate_quietly(&dataset_options("vehicle-sensors", 12_000, folder.path())).unwrap();
     let table = |name: &str| read(&folder.path().join(name));
     let ids = |name: &str| -> i64 { table(name).column(0).as_primitive::<Int64Type>().values().iter().sum() };
     let hundredths = |name: &str, column: &str| -> i64 {

@@ -19,7 +19,7 @@ use crate::{rowid, types, vectors};
 pub const BATCH_ROWS: usize = 8192;
 
 /// Formats 16 bytes as a UUID in `8-4-4-4-12` form.
-fn uuid(key: &[u8]) -> String {
+fn format_uuid(key: &[u8]) -> String {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-")
 }
@@ -30,16 +30,16 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
         return Ok(Arc::clone(array));
     }
     if let (DataType::Utf8, Some(keys)) = (to, array.as_fixed_size_binary_opt().filter(|keys| keys.value_length() == 16)) {
-        return Ok(Arc::new(keys.iter().map(|key| key.map(uuid)).collect::<StringArray>()));
+        return Ok(Arc::new(keys.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
     }
     if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
-        return vectors::dense(vectors).map_err(DataFusionError::Execution);
+        return vectors::to_dense(vectors).map_err(DataFusionError::Execution);
     }
     Ok(cast_with_options(array, to, &CastOptions { safe: false, ..Default::default() })?)
 }
 
 /// Builds a batch with an explicit row count, so that it may have no columns.
-pub fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, DataFusionError> {
+pub fn new_batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, DataFusionError> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
 }
@@ -48,7 +48,7 @@ pub fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<
 pub const DAY_NS: i64 = 86_400_000_000_000;
 
 /// Converts dates or timestamps to nanoseconds, saturating at the ends of the range. Returns `None` for other types.
-pub fn in_range(values: &ArrayRef) -> Option<ArrayRef> {
+pub fn saturating_to_nanos(values: &ArrayRef) -> Option<ArrayRef> {
     let (times, zone): (TimestampNanosecondArray, _) = match values.data_type() {
         DataType::Date32 => (values.as_primitive::<Date32Type>().unary(|days| i64::from(days).saturating_mul(DAY_NS)), None),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => return Some(Arc::clone(values)),

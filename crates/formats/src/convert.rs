@@ -12,9 +12,9 @@ use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Float32Type, Float64Type, TimeUnit};
 use arrow::util::display::array_value_to_string;
 use sheaf_job::CsvOptions;
-use sheaf_learn::suggest::nearest;
+use sheaf_learn::suggest::closest_name;
 
-use crate::batches::{cast_strict, in_range};
+use crate::batches::{cast_strict, saturating_to_nanos};
 use crate::{text, types};
 
 /// Every integer up to this magnitude is an f64. A larger float may be a rounded identifier.
@@ -22,7 +22,7 @@ const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// A value that does not fit the type of its column.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("column `{column}` contains {value:.60}; the model expects {}", describe(.expected))]
+#[error("column `{column}` contains {value:.60}; the model expects {}", describe_expected(.expected))]
 pub struct ConversionError {
     /// The name of the column.
     pub column: String,
@@ -34,7 +34,7 @@ pub struct ConversionError {
     pub expected: DataType,
 }
 
-fn describe(expected: &DataType) -> String {
+fn describe_expected(expected: &DataType) -> String {
     let name = types::name(expected);
     match expected {
         DataType::Boolean => "booleans, so pass true, false, 0 or 1".to_owned(),
@@ -50,7 +50,7 @@ fn describe(expected: &DataType) -> String {
 
 /// Returns the parsing options for strings that do not come from a CSV table: ISO dates, decimal points, and the usual
 /// markers for missing values.
-pub fn default_spelling() -> CsvOptions {
+pub fn default_parse_options() -> CsvOptions {
     CsvOptions { lenient: true, ..CsvOptions::default() }
 }
 
@@ -59,21 +59,27 @@ pub fn default_spelling() -> CsvOptions {
 ///
 /// # Errors
 /// Returns the first value that has no equivalent in `to`.
-pub fn convert(column: &str, array: &ArrayRef, to: &DataType, spelling: &CsvOptions) -> Result<ArrayRef, ConversionError> {
+pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, ConversionError> {
     if array.data_type() == to {
         return Ok(Arc::clone(array));
     }
     let array = &decode(array);
-    let error = |row: usize| ConversionError { column: column.to_owned(), row, value: show(array, row), expected: to.clone() };
+    let error =
+        |row: usize| ConversionError { column: column.to_owned(), row, value: format_value(array, row), expected: to.clone() };
     if array.data_type() == &DataType::Utf8 && to != &DataType::Utf8 && !array.is_empty() {
         // CSV files are read as f64 first. Parsing straight to f32 could round differently.
         let wide = if to.is_floating() { &DataType::Float64 } else { to };
-        let mut parsed = text::values(array, column, wide, spelling);
+        let mut parsed = text::parse_column(array, column, wide, options);
         if parsed.is_err() && is_discrete(to) {
-            parsed = text::values(&respell_integers(array.as_string(), &spelling.of_column(column)), column, to, spelling);
+            parsed = text::parse_column(
+                &normalize_integer_strings(array.as_string(), &options.for_column(column)),
+                column,
+                to,
+                options,
+            );
         }
         let parsed = parsed.map_err(|(row, _)| error(row.unwrap_or_default()))?;
-        return convert(column, &parsed, to, spelling);
+        return convert(column, &parsed, to, options);
     }
     let converted = cast_or_null(array, to).unwrap_or_else(|| new_null_array(to, array.len()));
     let nulls = array.logical_nulls();
@@ -93,16 +99,16 @@ fn is_discrete(kind: &DataType) -> bool {
 
 /// Rewrites integers that are formatted as floats, such as "3e0" and "1.0", as plain digits. Other strings are
 /// unchanged.
-fn respell_integers(texts: &StringArray, spelling: &CsvOptions) -> ArrayRef {
-    let has_decimal_points = spelling.decimal.is_none_or(|sign| sign == '.') && spelling.thousands != Some('.');
+fn normalize_integer_strings(texts: &StringArray, options: &CsvOptions) -> ArrayRef {
+    let has_decimal_points = options.decimal.is_none_or(|sign| sign == '.') && options.thousands != Some('.');
     let parse = |text: &str| {
-        let is_number = (has_decimal_points || !text.contains('.')) && spelling.null.iter().all(|null| null != text);
+        let is_number = (has_decimal_points || !text.contains('.')) && options.null.iter().all(|null| null != text);
         let number: f64 = text.trim().parse().ok().filter(|_| is_number)?;
         // The limit itself may have been rounded from the next integer.
         (number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER).then_some(number as i64)
     };
-    let respelled = texts.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
-    Arc::new(respelled.collect::<StringArray>())
+    let normalized = texts.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
+    Arc::new(normalized.collect::<StringArray>())
 }
 
 /// Replaces dictionaries, string views and half floats by the plain arrays that hold the same values.
@@ -145,7 +151,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
             let midnight = cast(&cast(&dates, &T::Timestamp(*unit, None)).ok()?, array.data_type()).ok()?;
             null_where_changed(array, &midnight, &dates)
         }
-        (T::Timestamp(..) | T::Date32, T::Timestamp(TimeUnit::Nanosecond, _)) => cast(&in_range(array)?, to).ok(),
+        (T::Timestamp(..) | T::Date32, T::Timestamp(TimeUnit::Nanosecond, _)) => cast(&saturating_to_nanos(array)?, to).ok(),
         (T::Timestamp(..) | T::Date32 | T::Date64, T::Timestamp(..) | T::Date32) => cast(array, to).ok(),
         // Tables read times of day, UUIDs and unmarked strings as text.
         (T::Time32(_) | T::Time64(_) | T::FixedSizeBinary(16) | T::Binary | T::LargeBinary | T::BinaryView, T::Utf8) => {
@@ -170,7 +176,7 @@ fn is_nan(array: &ArrayRef, row: usize) -> bool {
     }
 }
 
-fn show(array: &ArrayRef, row: usize) -> String {
+fn format_value(array: &ArrayRef, row: usize) -> String {
     match array.as_string_opt::<i32>() {
         Some(texts) => format!("{:?}", texts.value(row)),
         None => array_value_to_string(array, row).unwrap_or_else(|_| format!("a value of the type {}", array.data_type())),
@@ -185,5 +191,5 @@ pub fn is_omitted_field(name: &str, given: &[&str], trained: &[&str]) -> bool {
         |field: &str, column: &str| column.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
     let (known, unknown): (Vec<&str>, Vec<&str>) =
         given.iter().partition(|field| trained.iter().any(|column| holds(field, column)));
-    !known.is_empty() && nearest(name, unknown).is_none()
+    !known.is_empty() && closest_name(name, unknown).is_none()
 }

@@ -8,28 +8,28 @@ use parquet::basic::{Compression, Encoding};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
 /// Number of leading values that are sampled to estimate a column's cardinality.
-const LOOKED_AT: usize = 256;
+const SAMPLE_SIZE: usize = 256;
 /// Average number of occurrences per value in a row group above which dictionary encoding is used.
-const REPEATS: usize = 4;
+const MIN_REPEATS: usize = 4;
 
 /// Returns writer properties for row groups of about `group_rows` rows, based on the `first` batch.
 ///
 /// Uses Snappy, and dictionary encoding except for float columns that rarely repeat. Dictionaries for those columns
 /// cost about a tenth of a job's time and make the file larger.
-pub fn properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
+pub fn writer_properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
     let columns = first.schema_ref().fields().iter().zip(first.columns());
-    let plain = columns.filter(|(_, column)| seldom_repeats(column, group_rows)).map(|(field, _)| field.name().as_str());
+    let plain = columns.filter(|(_, column)| is_high_cardinality(column, group_rows)).map(|(field, _)| field.name().as_str());
     let all = WriterProperties::builder().set_compression(Compression::SNAPPY);
     plain.fold(all, |all, name| all.set_column_dictionary_enabled(name.into(), false))
 }
 
 /// Returns writer properties for small files that the job reads back immediately: no compression, and only cheap
 /// encodings.
-pub fn light(columns: &Schema) -> WriterPropertiesBuilder {
+pub fn fast_writer_properties(columns: &Schema) -> WriterPropertiesBuilder {
     let all = WriterProperties::builder().set_compression(Compression::UNCOMPRESSED);
     columns.fields().iter().filter(|field| field.data_type().is_primitive()).fold(all, |all, field| {
-        let (name, is_whole) = (field.name().as_str(), field.data_type().is_integer());
-        let encoding = if is_whole { Encoding::DELTA_BINARY_PACKED } else { Encoding::PLAIN };
+        let (name, is_integer) = (field.name().as_str(), field.data_type().is_integer());
+        let encoding = if is_integer { Encoding::DELTA_BINARY_PACKED } else { Encoding::PLAIN };
         all.set_column_dictionary_enabled(name.into(), false).set_column_encoding(name.into(), encoding)
     })
 }
@@ -37,16 +37,16 @@ pub fn light(columns: &Schema) -> WriterPropertiesBuilder {
 /// Returns whether a float column has too many distinct values for dictionary encoding.
 ///
 /// A sample of `m` values from `d` distinct ones contains about `m² / 2d` repeats (the birthday problem).
-fn seldom_repeats(column: &ArrayRef, rows: usize) -> bool {
+fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
     let first: Vec<u64> = match column.data_type() {
-        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(LOOKED_AT).map(f64::to_bits).collect(),
+        DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(SAMPLE_SIZE).map(f64::to_bits).collect(),
         DataType::Float32 => {
-            column.as_primitive::<Float32Type>().iter().flatten().take(LOOKED_AT).map(|x| x.to_bits().into()).collect()
+            column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(|x| x.to_bits().into()).collect()
         }
         _ => return false,
     };
-    let again = first.len() - first.iter().collect::<HashSet<_>>().len();
-    first.len() == LOOKED_AT && again <= LOOKED_AT / 8 && again * rows <= REPEATS * LOOKED_AT * LOOKED_AT / 2
+    let repeats = first.len() - first.iter().collect::<HashSet<_>>().len();
+    first.len() == SAMPLE_SIZE && repeats <= SAMPLE_SIZE / 8 && repeats * rows <= MIN_REPEATS * SAMPLE_SIZE * SAMPLE_SIZE / 2
 }
 
 #[cfg(test)]
@@ -61,9 +61,9 @@ mod tests {
     fn dictionaries_are_for_values_that_repeat_within_a_row_group() {
         let of =
             |different: u32| Arc::new(Float64Array::from_iter_values((0..1000).map(|n| f64::from(n % different)))) as ArrayRef;
-        assert!(seldom_repeats(&of(1000), 1 << 20));
-        assert!(seldom_repeats(&of(250), 8_000) && !seldom_repeats(&of(250), 65_536));
-        assert!(!seldom_repeats(&of(10), 300));
-        assert!(!seldom_repeats(&of(1000).slice(0, 100), 100));
+        assert!(is_high_cardinality(&of(1000), 1 << 20));
+        assert!(is_high_cardinality(&of(250), 8_000) && !is_high_cardinality(&of(250), 65_536));
+        assert!(!is_high_cardinality(&of(10), 300));
+        assert!(!is_high_cardinality(&of(1000).slice(0, 100), 100));
     }
 }

@@ -3,15 +3,15 @@
 use percent_encoding::percent_decode_str;
 
 /// The directory value that Hive writes for null.
-const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
+const HIVE_NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Returns the column name and the unescaped value of each `name=value` directory in a path. `None` is null.
-pub(crate) fn folders(path: &str) -> Vec<(&str, Option<String>)> {
+pub(crate) fn parse_partition_segments(path: &str) -> Vec<(&str, Option<String>)> {
     let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
-    let told = folders.split('/').filter_map(|folder| {
+    let segments = folders.split('/').filter_map(|folder| {
         let (name, value) = folder.split_once('=').filter(|(name, _)| !name.is_empty())?;
         let text = percent_decode_str(value).decode_utf8_lossy().into_owned();
-        Some((name, (text != NULL).then_some(text)))
+        Some((name, (text != HIVE_NULL).then_some(text)))
     });
-    told.collect()
+    segments.collect()
 }

@@ -8,7 +8,7 @@ pub mod delta;
 pub mod encoding;
 pub mod formats;
 mod hive_paths;
-mod kept;
+mod inference_cache;
 pub mod parquet_file;
 pub mod pinned;
 pub mod rowid;
@@ -19,10 +19,3 @@ pub mod task_dispatch;
 pub mod text;
 pub mod types;
 pub mod vectors;
-
-// BEGIN TEMPORARY
-pub use sheaf_storage::error;
-pub use sheaf_storage::pin;
-pub use sheaf_storage::read_transform;
-pub use sheaf_storage::stores;
-// END TEMPORARY

@@ -22,17 +22,17 @@ use parquet::arrow::{ParquetRecordBatchStreamBuilder, ProjectionMask};
 use parquet::basic::{LogicalType, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaData;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{PinnedFile, PinnedObject};
+use sheaf_storage::stores::StoreRegistry;
 
 use crate::batches::{BATCH_ROWS, cast_strict};
-use crate::error::DataError;
-use crate::pin::{PinnedFile, PinnedObject};
-use crate::stores::Stores;
 use crate::types;
 pub(crate) use footer_task::FooterTask;
 pub use summary::FooterSummary;
 
 /// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
-const MOST_ROWS: u64 = 1 << 48;
+const MAX_FILE_ROWS: u64 = 1 << 48;
 
 /// An open Parquet file with its footer.
 #[derive(Debug, Clone)]
@@ -44,12 +44,12 @@ pub struct ParquetFile {
 
 impl ParquetFile {
     /// Reads and checks the footer. A truncated or corrupt file is an error here, before any row is read.
-    pub async fn open(stores: &Stores, file: &PinnedFile) -> Result<Self, DataError> {
-        Self::of(file.open(stores)?).await
+    pub async fn open(stores: &StoreRegistry, file: &PinnedFile) -> Result<Self, DataError> {
+        Self::from_object(file.open(stores)?).await
     }
 
     /// Like [`ParquetFile::open`], for a pinned file that is already open.
-    pub(crate) async fn of(object: PinnedObject) -> Result<Self, DataError> {
+    pub(crate) async fn from_object(object: PinnedObject) -> Result<Self, DataError> {
         let pinned = object.file().clone();
         let file = &pinned;
         let mut reader = ObjectReader(object.clone());
@@ -61,15 +61,16 @@ impl ParquetFile {
             Ok(footer) => {
                 let footer = footer.map_err(|e| read_error(file, e))?;
                 let fields = footer.schema().fields();
-                let is_twin = |(at, field): (usize, &Arc<Field>)| fields[..at].iter().any(|other| other.name() == field.name());
-                let is_retyped =
-                    fields.iter().any(|field| has_truth_values(field.data_type())) || fields.iter().enumerate().any(is_twin);
-                (as_stored(footer).map_err(|e| read_error(file, e))?, is_retyped)
+                let is_duplicate =
+                    |(at, field): (usize, &Arc<Field>)| fields[..at].iter().any(|other| other.name() == field.name());
+                let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()))
+                    || fields.iter().enumerate().any(is_duplicate);
+                (override_decoded_types(footer).map_err(|e| read_error(file, e))?, is_retyped)
             }
             Err(_) => return Err(corrupt(file, "the footer cannot be decoded")),
         };
         let opened = Self { object, footer, is_retyped };
-        opened.check(file)?;
+        opened.validate_footer(file)?;
         Ok(opened)
     }
 
@@ -79,18 +80,18 @@ impl ParquetFile {
     }
 
     /// Returns the column names, with a numeric suffix added to duplicates.
-    pub(crate) fn names(&self) -> Vec<String> {
-        types::numbered(&self.schema().fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>())
+    pub(crate) fn unique_column_names(&self) -> Vec<String> {
+        types::deduplicate_names(&self.schema().fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>())
     }
 
     /// Returns the name of the type that a column has in SQL.
-    pub fn kind(&self, column: usize) -> String {
+    pub fn column_type_name(&self, column: usize) -> String {
         let (field, stored) = (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
-        let mark = stored.and_then(|stored| stored.get_basic_info().logical_type_ref());
+        let logical_type = stored.and_then(|stored| stored.get_basic_info().logical_type_ref());
         match field.data_type() {
-            DataType::Binary if self.may_be_text(column) => types::UNMARKED.to_owned(),
-            DataType::FixedSizeBinary(16) if mark == Some(&LogicalType::Uuid) => types::UUID.to_owned(),
-            _ => types::name_of(field),
+            DataType::Binary if self.may_be_utf8(column) => types::UNMARKED_UTF8.to_owned(),
+            DataType::FixedSizeBinary(16) if logical_type == Some(&LogicalType::Uuid) => types::UUID.to_owned(),
+            _ => types::field_type_name(field),
         }
     }
 
@@ -106,24 +107,24 @@ impl ParquetFile {
 
     /// Returns whether the min and max statistics of a binary column are valid UTF-8, allowing for truncation in the
     /// middle of a character.
-    fn may_be_text(&self, column: usize) -> bool {
+    fn may_be_utf8(&self, column: usize) -> bool {
         let leaves = find_leaves(self.footer.metadata(), column);
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).err().is_none_or(|error| error.error_len().is_none());
         let chunks = self.footer.metadata().row_groups().iter().flat_map(|group| &group.columns()[leaves.clone()]);
-        let mut known = chunks.filter_map(|chunk| chunk.statistics());
-        known.all(|known| [known.min_bytes_opt(), known.max_bytes_opt()].into_iter().flatten().all(is_text))
+        let mut statistics = chunks.filter_map(|chunk| chunk.statistics());
+        statistics.all(|statistics| [statistics.min_bytes_opt(), statistics.max_bytes_opt()].into_iter().flatten().all(is_text))
     }
 
     /// Returns the number of rows in each row group.
-    pub fn row_groups(&self) -> impl Iterator<Item = u64> {
+    pub fn row_group_rows(&self) -> impl Iterator<Item = u64> {
         self.footer.metadata().row_groups().iter().map(|g| u64::try_from(g.num_rows()).unwrap_or_default())
     }
 
     /// Rejects a footer with impossible row counts, or with column chunks outside the file.
-    fn check(&self, file: &PinnedFile) -> Result<(), DataError> {
-        let rows = self.row_groups().try_fold(0u64, u64::checked_add);
-        if rows.is_none_or(|rows| rows > MOST_ROWS) {
-            return Err(corrupt(file, &format!("the footer declares more than {MOST_ROWS} rows")));
+    fn validate_footer(&self, file: &PinnedFile) -> Result<(), DataError> {
+        let rows = self.row_group_rows().try_fold(0u64, u64::checked_add);
+        if rows.is_none_or(|rows| rows > MAX_FILE_ROWS) {
+            return Err(corrupt(file, &format!("the footer declares more than {MAX_FILE_ROWS} rows")));
         }
         for (i, group) in self.footer.metadata().row_groups().iter().enumerate() {
             if group.num_rows() < 0 {
@@ -142,7 +143,7 @@ impl ParquetFile {
     }
 
     /// Returns the compressed and the uncompressed size of some columns of a row group.
-    pub fn sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
+    pub fn column_sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
         let Some(group) = self.footer.metadata().row_groups().get(group) else { return (0, 0) };
         let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
         let leaves = group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&roots.get_column_root_idx(*leaf)));
@@ -158,14 +159,17 @@ impl ParquetFile {
         let Some(chunks) = self.metadata().row_groups().get(group).map(|group| group.columns()) else { return 0 };
         let whole = chunks.iter().fold(0, |bytes, chunk| u64::saturating_add(bytes, chunk.compressed_size().unsigned_abs()));
         let gaps = columns.len().saturating_sub(1) as u64 * OBJECT_STORE_COALESCE_DEFAULT;
-        whole.min(self.sizes(group, columns).0 + gaps)
+        whole.min(self.column_sizes(group, columns).0 + gaps)
     }
 
     /// Reads all columns of the given row ranges, with the file's own types. The ranges are positions in the file, in
     /// ascending order.
-    pub fn rows(&self, rows: Vec<Range<u64>>) -> Result<BoxStream<'static, Result<RecordBatch, DataError>>, DataError> {
+    pub fn read_row_ranges(
+        &self,
+        rows: Vec<Range<u64>>,
+    ) -> Result<BoxStream<'static, Result<RecordBatch, DataError>>, DataError> {
         let file = self.object.file().clone();
-        let total = self.row_groups().sum::<u64>() as usize;
+        let total = self.row_group_rows().sum::<u64>() as usize;
         let ranges = rows.into_iter().map(|rows| rows.start as usize..rows.end as usize);
         let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), self.footer.clone())
             .with_batch_size(BATCH_ROWS)
@@ -234,7 +238,7 @@ impl RowGroup {
 
 /// Returns whether the type is a dictionary of booleans, which pandas writes for a boolean categorical. The Parquet
 /// decoder does not support it.
-fn has_truth_values(kind: &DataType) -> bool {
+fn is_boolean_dictionary(kind: &DataType) -> bool {
     matches!(kind, DataType::Dictionary(_, value) if **value == DataType::Boolean)
 }
 
@@ -242,7 +246,7 @@ fn has_truth_values(kind: &DataType) -> bool {
 ///
 /// INT96 timestamps are read as microseconds, because as nanoseconds, years outside 1677 to 2262 would silently wrap
 /// around. The later cast to the table's type reports values that do not fit.
-fn as_stored(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
+fn override_decoded_types(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
     let descriptor = footer.parquet_schema();
     let is_int96 = |i: usize| {
         let root = descriptor.root_schema().get_fields().get(i);
@@ -252,7 +256,7 @@ fn as_stored(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, Parquet
         DataType::Timestamp(TimeUnit::Nanosecond, zone) if is_int96(i) => {
             Arc::new(field.as_ref().clone().with_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone())))
         }
-        kind if has_truth_values(kind) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
+        kind if is_boolean_dictionary(kind) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
         _ => Arc::clone(field),
     };
     let schema = footer.schema();

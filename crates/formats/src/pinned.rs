@@ -20,52 +20,52 @@ use object_store::{
     Attributes, CopyOptions, Error, GetOptions, GetRange, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{PinnedFile, PinnedObject};
+use sheaf_storage::read_transform::{FileDecoding, from_hex};
+use sheaf_storage::stores::{StoreRegistry, bucket_root, canonical_location};
 use url::Position;
 
 use crate::delta;
-use crate::error::DataError;
-use crate::pin::{PinnedFile, PinnedObject};
-use crate::read_transform::{Packing, from_hex};
-use crate::stores::{Stores, locate, root};
 use crate::text;
 
 /// The prefix of the URL scheme of a store of pinned files.
-const PINNED: &str = "pinned-";
+const PINNED_SCHEME_PREFIX: &str = "pinned-";
 
 /// Returns whether a URL scheme is that of a store of pinned files.
-pub fn is_scheme(scheme: &str) -> bool {
-    scheme.starts_with(PINNED)
+pub fn is_pinned_scheme(scheme: &str) -> bool {
+    scheme.starts_with(PINNED_SCHEME_PREFIX)
 }
 
 /// Returns the store of pinned files for a URL from [`store_url`], or `None` if the underlying store is not configured.
-pub fn store(stores: &Stores, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
-    let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED)?);
+pub fn pinned_store(stores: &StoreRegistry, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
+    let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED_SCHEME_PREFIX)?);
     let inner = stores.by_url(&url::Url::parse(&root).ok()?)?;
     Some(Arc::new(PinnedStore { inner, root, meter: stores.meter() }))
 }
 
 /// Returns the URL of the store that serves a pinned file.
-pub fn url(file: &PinnedFile) -> std::result::Result<ObjectStoreUrl, DataError> {
-    let root = root(&file.location).unwrap_or_else(|| "file://".to_owned());
-    ObjectStoreUrl::parse(format!("{PINNED}{root}/")).map_err(|e| DataError::internal(&file.location, e))
+pub fn store_url(file: &PinnedFile) -> std::result::Result<ObjectStoreUrl, DataError> {
+    let root = bucket_root(&file.location).unwrap_or_else(|| "file://".to_owned());
+    ObjectStoreUrl::parse(format!("{PINNED_SCHEME_PREFIX}{root}/")).map_err(|e| DataError::internal(&file.location, e))
 }
 
 /// Converts a path in a store of pinned files back to the location of the file.
-pub fn location(store: &ObjectStoreUrl, path: &Path) -> String {
-    locate(store.as_str().trim_start_matches(PINNED), &Path::from_iter(path.parts().skip(1)))
+pub fn original_location(store: &ObjectStoreUrl, path: &Path) -> String {
+    canonical_location(store.as_str().trim_start_matches(PINNED_SCHEME_PREFIX), &Path::from_iter(path.parts().skip(1)))
 }
 
 /// Returns the metadata by which DataFusion refers to a pinned file. Its path starts with the pin.
-pub fn meta(stores: &Stores, file: &PinnedFile) -> std::result::Result<ObjectMeta, DataError> {
+pub fn pinned_object_meta(stores: &StoreRegistry, file: &PinnedFile) -> std::result::Result<ObjectMeta, DataError> {
     let (_, path) = stores.resolve(&file.location)?;
-    let location = Path::parse(format!("{}/{path}", pin(file))).map_err(|e| DataError::internal(&file.location, e))?;
+    let location = Path::parse(format!("{}/{path}", format_pin(file))).map_err(|e| DataError::internal(&file.location, e))?;
     let last_modified = DateTime::from_timestamp_nanos(file.modified_ns);
     Ok(ObjectMeta { location, last_modified, size: file.size, e_tag: file.etag.clone(), version: None })
 }
 
 /// Formats a pin as `SIZE.TIME.TAG`. `TAG` is `t` followed by the ETag in hexadecimal, or `n` if there is no ETag. If
 /// the file must be decoded, its decoding follows after another dot.
-fn pin(file: &PinnedFile) -> String {
+fn format_pin(file: &PinnedFile) -> String {
     let hex = |tag: &String| tag.bytes().map(|b| format!("{b:02x}")).collect::<String>();
     let tag = file.etag.as_ref().map_or_else(|| "n".to_owned(), |tag| format!("t{}", hex(tag)));
     let packing = file.packing.as_ref().map_or_else(String::new, |packing| format!(".{packing}"));
@@ -74,7 +74,7 @@ fn pin(file: &PinnedFile) -> String {
 
 /// Removes a file's pin from the text of a plan, for display.
 pub fn without_pin(text: &str, file: &PinnedFile) -> String {
-    text.replace(&format!("{}/", pin(file)), "/")
+    text.replace(&format!("{}/", format_pin(file)), "/")
 }
 
 /// Returns whether the file behind a pinned path is converted as it is read, so that it cannot be read by range.
@@ -116,11 +116,14 @@ impl fmt::Display for PinnedStore {
 
 impl PinnedStore {
     fn open(&self, location: &Path) -> Result<PinnedObject> {
-        let unpinned = || Error::NotFound { path: location.to_string(), source: "the path does not start with a pinned file version".into() };
+        let unpinned = || Error::NotFound {
+            path: location.to_string(),
+            source: "the path does not start with a pinned file version".into(),
+        };
         let (pin, path) = location.as_ref().split_once('/').ok_or_else(unpinned)?;
         let file = parse_pin(pin).ok_or_else(unpinned)?;
         let path = Path::parse(path).map_err(|source| Error::InvalidPath { source })?;
-        let file = PinnedFile { location: locate(&self.root, &path), ..file };
+        let file = PinnedFile { location: canonical_location(&self.root, &path), ..file };
         Ok(file.open_in(Arc::clone(&self.inner), path, Arc::clone(&self.meter)))
     }
 }
@@ -142,7 +145,7 @@ fn read_only(operation: &str) -> Error {
     Error::NotSupported { source: format!("unsupported operation on read-only pinned files: {operation}").into() }
 }
 
-fn bounds(range: Option<&GetRange>, size: u64) -> Range<u64> {
+fn clamp_range(range: Option<&GetRange>, size: u64) -> Range<u64> {
     match range {
         None => 0..size,
         Some(GetRange::Bounded(range)) => range.start.min(size)..range.end.min(size),
@@ -159,13 +162,13 @@ impl ObjectStore for PinnedStore {
         let last_modified = DateTime::from_timestamp_nanos(file.modified_ns);
         let (size, e_tag) = (file.size, file.etag.clone());
         let meta = ObjectMeta { location: location.clone(), last_modified, size, e_tag, version: None };
-        let range = if options.head { 0..0 } else { bounds(options.range.as_ref(), size) };
+        let range = if options.head { 0..0 } else { clamp_range(options.range.as_ref(), size) };
         let bytes = match &file.packing {
             // Offsets in the decoded content cannot be mapped to offsets in the stored file.
             Some(_) if options.range.is_some() => return Err(read_only("range read of a compressed or transcoded file")),
-            Some(Packing { rewritten: Some(how), .. }) if !options.head => delta::rewritten(&object, how),
-            Some(packing) if !options.head => text::text(&object, packing),
-            _ => object.pieces(range.clone()),
+            Some(FileDecoding { rewritten: Some(rewrite), .. }) if !options.head => delta::rewrite_to_ipc(&object, rewrite),
+            Some(packing) if !options.head => text::decoded_text(&object, packing),
+            _ => object.stream_range(range.clone()),
         };
         let payload = GetResultPayload::Stream(bytes.map_err(store_error).boxed());
         Ok(GetResult { payload, meta, range, attributes: Attributes::default() })
@@ -219,12 +222,12 @@ mod tests {
     #[test]
     fn pins_round_trip() {
         for file in [file(None, 5), file(Some("W/\"a b/c\""), -7), file(Some(""), 0), file(Some("é"), i64::MAX)] {
-            let text = pin(&file);
+            let text = format_pin(&file);
             assert!(Path::parse(&text).is_ok() && !text.contains('/'), "{text}");
             assert_eq!(parse_pin(&text).unwrap(), file);
         }
         let packed = PinnedFile { packing: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
-        assert_eq!(parse_pin(&pin(&packed)).unwrap(), packed);
+        assert_eq!(parse_pin(&format_pin(&packed)).unwrap(), packed);
         for bad in ["1.2.n.tar", "", "1", "1.2", "1.2.x", "1.2.t0", "1.2.tzz", "x.2.n", "1.2.3.n"] {
             assert_eq!(parse_pin(bad), None, "{bad}");
         }
@@ -232,12 +235,12 @@ mod tests {
 
     #[test]
     fn ranges_stay_inside_the_file() {
-        let of = |range| bounds(Some(&range), 10);
-        assert_eq!(bounds(None, 10), 0..10);
-        assert_eq!(of(GetRange::Bounded(2..5)), 2..5);
-        assert_eq!(of(GetRange::Bounded(8..50)), 8..10);
-        assert_eq!(of(GetRange::Offset(12)), 10..10);
-        assert_eq!(of(GetRange::Suffix(3)), 7..10);
-        assert_eq!(of(GetRange::Suffix(30)), 0..10);
+        let clamp = |range| clamp_range(Some(&range), 10);
+        assert_eq!(clamp_range(None, 10), 0..10);
+        assert_eq!(clamp(GetRange::Bounded(2..5)), 2..5);
+        assert_eq!(clamp(GetRange::Bounded(8..50)), 8..10);
+        assert_eq!(clamp(GetRange::Offset(12)), 10..10);
+        assert_eq!(clamp(GetRange::Suffix(3)), 7..10);
+        assert_eq!(clamp(GetRange::Suffix(30)), 0..10);
     }
 }

@@ -6,8 +6,7 @@ use arrow::datatypes::{
     TimestampMicrosecondType, TimestampNanosecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use sheaf_learn::hash::ValueHasher;
-
-use crate::error::DataError;
+use sheaf_storage::error::DataError;
 
 /// Name of the row ID column in materialized files. Each value is 16 bytes, little-endian.
 pub const ROW_ID: &str = "__row_id";
@@ -22,7 +21,7 @@ type Append<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
 impl<'a> RowValues<'a> {
     /// Creates a hasher input over `columns`, in order. They must have prepared column types.
     pub fn new(columns: impl IntoIterator<Item = &'a ArrayRef>) -> Result<Self, DataError> {
-        Ok(Self { columns: columns.into_iter().map(append).collect::<Result<_, _>>()? })
+        Ok(Self { columns: columns.into_iter().map(column_appender).collect::<Result<_, _>>()? })
     }
 
     /// Appends row `row`.
@@ -50,7 +49,7 @@ macro_rules! primitive {
     }};
 }
 
-fn append(array: &ArrayRef) -> Result<Append<'_>, DataError> {
+fn column_appender(array: &ArrayRef) -> Result<Append<'_>, DataError> {
     use DataType as T;
     Ok(match array.data_type() {
         T::Int8 => primitive!(array, Int8Type, i64, i64),
@@ -84,7 +83,7 @@ fn append(array: &ArrayRef) -> Result<Append<'_>, DataError> {
         }
         T::List(_) => {
             let list = array.as_list::<i32>();
-            let number = append(list.values())?;
+            let number = column_appender(list.values())?;
             Box::new(move |hasher, row| match list.is_null(row) {
                 true => hasher.null(),
                 false => {
@@ -113,14 +112,14 @@ fn append(array: &ArrayRef) -> Result<Append<'_>, DataError> {
 }
 
 /// Computes row IDs by hashing the key columns.
-pub fn keyed(batch: &RecordBatch, key: &[usize]) -> Result<Vec<u128>, DataError> {
+pub fn from_key(batch: &RecordBatch, key: &[usize]) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(key.iter().map(|i| batch.column(*i)))?;
     let mut hasher = ValueHasher::new();
     Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
 }
 
 /// Decodes the row ID column of a materialized file.
-pub fn stored(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
+pub fn from_array(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
     let wrong = || DataError::internal("materialized file", format!("`{ROW_ID}` does not have 16 bytes per row"));
     let array = array.as_any().downcast_ref::<FixedSizeBinaryArray>().ok_or_else(wrong)?;
     let read = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u128::from_le_bytes).ok_or_else(wrong);
@@ -128,7 +127,7 @@ pub fn stored(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
 }
 
 /// Encodes row IDs as the column stored in materialized files.
-pub fn store(ids: &[u128]) -> Result<ArrayRef, arrow::error::ArrowError> {
+pub fn to_array(ids: &[u128]) -> Result<ArrayRef, arrow::error::ArrowError> {
     let bytes = ids.iter().map(|id| id.to_le_bytes()).collect::<Vec<_>>().into_flattened();
     Ok(std::sync::Arc::new(FixedSizeBinaryArray::try_new(16, bytes.into(), None)?))
 }
@@ -160,8 +159,8 @@ mod tests {
     }
 
     #[test]
-    fn stored_ids_come_back() {
+    fn row_ids_round_trip() {
         let ids = [0, 1, u128::MAX, 1 << 100];
-        assert_eq!(stored(&store(&ids).unwrap()).unwrap(), ids);
+        assert_eq!(from_array(&to_array(&ids).unwrap()).unwrap(), ids);
     }
 }

@@ -14,13 +14,13 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::error::DataError;
-use crate::pin::PinnedFile;
-use crate::stores::Stores;
-use crate::stores::schema_workers::SchemaWorkers;
 pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_tail};
 
 /// Identifies the encoding of tasks and summaries. A worker with another value gets no tasks. Raise the number after the
@@ -48,7 +48,7 @@ pub(crate) trait SchemaTask: Serialize + DeserializeOwned + Send + Sync + 'stati
     fn location(&self) -> &str;
 
     /// Reads the input.
-    async fn run(&self, stores: &Stores) -> Result<Self::Output, DataError>;
+    async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError>;
 }
 
 /// A serializable [`DataError::Input`]. Every process would find the same error, so it counts as a task's result.
@@ -77,7 +77,7 @@ impl From<InputError> for DataError {
 /// Runs the tasks of one table, on workers or in this process.
 #[derive(Clone)]
 pub(crate) struct TaskRunner {
-    stores: Stores,
+    stores: StoreRegistry,
     workers: Option<Arc<dyn SchemaWorkers>>,
     /// The number of tasks in flight.
     window: usize,
@@ -86,17 +86,17 @@ pub(crate) struct TaskRunner {
 
 impl TaskRunner {
     /// Returns a runner for tasks that read the contents of these files.
-    pub(crate) async fn for_contents(stores: &Stores, files: &[PinnedFile]) -> Self {
+    pub(crate) async fn for_contents(stores: &StoreRegistry, files: &[PinnedFile]) -> Self {
         let bytes = files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
         Self::new(stores, bytes > MAX_LOCAL_BYTES || files.len() > MAX_LOCAL_FILES).await
     }
 
     /// Returns a runner for tasks that read the footers of these files.
-    pub(crate) async fn for_footers(stores: &Stores, files: &[PinnedFile]) -> Self {
+    pub(crate) async fn for_footers(stores: &StoreRegistry, files: &[PinnedFile]) -> Self {
         Self::new(stores, files.len() > MAX_LOCAL_FILES).await
     }
 
-    async fn new(stores: &Stores, is_large: bool) -> Self {
+    async fn new(stores: &StoreRegistry, is_large: bool) -> Self {
         let workers = stores.schema_workers().filter(|_| is_large);
         let slots = match &workers {
             Some(workers) => workers.count_slots().await,

@@ -1,40 +1,40 @@
 //! Serializable descriptions of pinned tables and views. They are the parts of a dataset document that readers need.
 
 use serde::{Deserialize, Serialize};
-use sheaf_job::{CsvOptions, Format};
+use sheaf_job::{CsvOptions, TableFormat};
+use sheaf_storage::pin::PinnedFile;
 
-use crate::pin::PinnedFile;
 use crate::types::ColumnSpec;
 
 /// The kind of files that back a dataset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Source {
+pub enum DatasetSource {
     /// The user's Parquet files; shards point into them.
     Parquet,
     /// The user's delimited text files, which are materialized before shards are read.
     Csv(CsvOptions),
     /// The user's files in a row-oriented format, which the distributed query engine reads.
-    Rows(Format),
+    Rows(TableFormat),
     /// Parquet files from the shard writer, containing the prepared columns and row IDs.
     Sink,
     /// Pinned input tables of a distributed query. Its result is materialized before shards are read.
     Query(Vec<QueryTable>),
 }
 
-impl Source {
+impl DatasetSource {
     /// Returns the format of the user's files, or `None` for rows that Sheaf computes or writes itself.
-    pub fn format(&self) -> Option<Format> {
+    pub fn format(&self) -> Option<TableFormat> {
         match self {
-            Self::Parquet => Some(Format::Parquet),
-            Self::Csv(_) => Some(Format::Csv),
+            Self::Parquet => Some(TableFormat::Parquet),
+            Self::Csv(_) => Some(TableFormat::Csv),
             Self::Rows(format) => Some(*format),
             Self::Sink | Self::Query(_) => None,
         }
     }
 
     /// Returns the CSV options if the files are delimited text.
-    pub fn text(&self) -> Option<&CsvOptions> {
+    pub fn csv_options(&self) -> Option<&CsvOptions> {
         if let Self::Csv(options) = self { Some(options) } else { None }
     }
 }
@@ -49,13 +49,13 @@ pub struct QueryTable {
     pub csv: Option<CsvOptions>,
     /// Format, where it is neither Parquet nor delimited text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// Results of the schema inference pass over all files, if one was needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub surveyed: Option<Surveyed>,
+    pub surveyed: Option<TableSurvey>,
     /// Columns whose values come from table metadata instead of the files or their paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stated: Option<Stated>,
+    pub stated: Option<MetadataColumns>,
     /// Files in order.
     pub files: Vec<PinnedFile>,
     /// Columns of the files.
@@ -64,21 +64,21 @@ pub struct QueryTable {
 
 impl QueryTable {
     /// Returns the format of the stored files, which is Parquet if they were rewritten.
-    pub fn format_of_files(&self) -> Format {
+    pub fn storage_format(&self) -> TableFormat {
         let packing = self.files.first().and_then(|file| file.packing.as_ref());
-        if packing.is_some_and(|packing| packing.rewritten.is_some()) { Format::Parquet } else { self.format() }
+        if packing.is_some_and(|packing| packing.rewritten.is_some()) { TableFormat::Parquet } else { self.format() }
     }
 
     /// Returns the table's logical file format.
-    pub fn format(&self) -> Format {
-        self.format.unwrap_or(if self.csv.is_some() { Format::Csv } else { Format::Parquet })
+    pub fn format(&self) -> TableFormat {
+        self.format.unwrap_or(if self.csv.is_some() { TableFormat::Csv } else { TableFormat::Parquet })
     }
 }
 
 /// Results of a pass over all files of a table, other than the inferred schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Surveyed {
+pub struct TableSurvey {
     /// Total number of rows in all files.
     pub rows: u64,
     /// Number of trailing columns that are partition columns taken from file paths.
@@ -90,7 +90,7 @@ pub struct Surveyed {
 /// Columns whose per-file values are stored in table metadata, such as Delta partition values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Stated {
+pub struct MetadataColumns {
     /// The columns, which come last in the table's schema.
     pub columns: Vec<ColumnSpec>,
     /// The values as strings, one list per file. `None` is null.
@@ -100,7 +100,7 @@ pub struct Stated {
 /// A named SQL view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct View {
+pub struct StoredView {
     /// Name in SQL.
     pub name: String,
     /// The query.
@@ -113,7 +113,7 @@ pub struct View {
 /// A load unit: one Parquet row group, which is read and decoded as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Unit {
+pub struct LoadUnit {
     /// Index of the file.
     pub file: u32,
     /// Row group of the file.

@@ -1,12 +1,12 @@
 //! Dispatch of schema inference tasks on a worker: decodes a task by its kind and runs it.
 
 use bytes::Bytes;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use crate::error::DataError;
 use crate::formats::RowPass;
 use crate::parquet_file::FooterTask;
 use crate::schema_tasks::{FilePass, FileTask, InputError, RangeTask, SchemaTask};
-use crate::stores::Stores;
 use crate::text::{CsvPass, SniffTask, TypeCheckTask, WidthTask};
 
 /// Runs a task from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own
@@ -14,7 +14,7 @@ use crate::text::{CsvPass, SniffTask, TypeCheckTask, WidthTask};
 ///
 /// # Errors
 /// This worker could not run the task. An error in the data is part of the result instead.
-pub async fn execute(stores: &Stores, kind: &str, task: &[u8]) -> Result<Bytes, DataError> {
+pub async fn execute(stores: &StoreRegistry, kind: &str, task: &[u8]) -> Result<Bytes, DataError> {
     match kind {
         SniffTask::KIND => execute_as::<SniffTask>(stores, task).await,
         WidthTask::KIND => execute_as::<WidthTask>(stores, task).await,
@@ -28,7 +28,7 @@ pub async fn execute(stores: &Stores, kind: &str, task: &[u8]) -> Result<Bytes, 
     }
 }
 
-async fn execute_as<T: SchemaTask>(stores: &Stores, task: &[u8]) -> Result<Bytes, DataError> {
+async fn execute_as<T: SchemaTask>(stores: &StoreRegistry, task: &[u8]) -> Result<Bytes, DataError> {
     let task: T = serde_json::from_slice(task).map_err(|error| DataError::internal("schema inference", error))?;
     let result = InputError::capture(task.run(stores).await)?;
     postcard::to_stdvec(&result).map(Bytes::from).map_err(|error| DataError::internal(task.location(), error))

@@ -6,15 +6,15 @@
 //! whether quoted or not.
 
 mod blocks;
+mod column_alignment;
+mod decode;
 mod decoder;
-mod guess;
+mod dialect;
 mod header;
-mod layout;
-mod order;
-mod packing;
+mod magic_bytes;
 mod pass;
 mod sniff;
-mod strangers;
+mod type_inference;
 pub(crate) mod value;
 
 use std::collections::{BTreeMap, HashSet};
@@ -26,33 +26,33 @@ use arrow::error::ArrowError;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use sheaf_job::{CsvOptions, JobError, Table};
+use sheaf_job::{CsvOptions, JobError, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
 
 use crate::batches::BATCH_ROWS;
-use crate::error::DataError;
-use crate::kept::{self, Kept};
-use crate::pin::PinnedFile;
+use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
-use crate::stores::Stores;
 use crate::types::{self, ColumnSpec};
-use blocks::Common;
-use decoder::{FieldDecoder, decoder};
-pub(crate) use guess::Guess;
-use header::{Names, names};
-pub(crate) use packing::text;
+use blocks::CsvRecordSummary;
+pub(crate) use decode::decoded_text;
+use decoder::{FieldDecoder, field_decoder};
+use header::{ParsedHeader, read_header};
 use pass::CsvSummary;
 pub(crate) use pass::{CsvPass, TypeCheckTask, WidthTask};
-pub(crate) use sniff::{DetectedPacking, SniffTask, found_out};
+pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
+pub(crate) use type_inference::TypeInference;
 
 /// The maximum number of columns of a table in a text format. No query may be wider.
 pub(crate) const MAX_COLUMNS: usize = 20_000;
 
 /// The hint for files that cannot be read as one table.
-const APART: &str = "use globs to define one table for each kind of file, and combine them with UNION ALL in SQL";
+const SEPARATE_TABLES_HINT: &str = "use globs to define one table for each kind of file, and combine them with UNION ALL in SQL";
 
 /// The inferred schema and the statistics of a CSV table.
 #[derive(Debug)]
-pub(crate) struct Scan {
+pub(crate) struct InferredCsvTable {
     /// The files, with their detected compression and encoding.
     pub(crate) files: Vec<PinnedFile>,
     /// The CSV options, including the detected ones.
@@ -70,90 +70,97 @@ pub(crate) struct Scan {
 
 /// Information about a table's columns that is available before its files are read.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct SchemaHints {
     /// The types that the job declares. All values must parse as these.
     pub(crate) declared: BTreeMap<String, DataType>,
     /// The types from a model's training. Each is used if all values can be parsed as that type.
-    pub(crate) known: BTreeMap<String, DataType>,
+    pub(crate) training_types: BTreeMap<String, DataType>,
     /// The column names that the job ignores, drops or excludes.
     pub(crate) removed: Vec<String>,
 }
 
-impl Wanted {
+impl SchemaHints {
     /// Returns whether the job declares the type of a column.
-    pub(crate) fn declared(&self, name: &str) -> bool {
+    pub(crate) fn is_declared(&self, name: &str) -> bool {
         self.declared.contains_key(name)
     }
 
     /// Returns whether the job declares or removes the column, or the model was trained on a table that had it.
     pub(crate) fn mentions(&self, name: &str) -> bool {
-        self.declared(name) || self.known.contains_key(name) || self.removed.iter().any(|removed| removed == name)
+        self.is_declared(name) || self.training_types.contains_key(name) || self.removed.iter().any(|removed| removed == name)
     }
 
     /// Returns the type of a column: the declared type, else the training type if all values fit it, else the inferred
     /// type.
-    pub(crate) fn data_type(&self, name: &str, guess: &Guess, options: &CsvOptions) -> DataType {
-        let options = &*options.of_column(name);
+    pub(crate) fn data_type(&self, name: &str, inference: &TypeInference, options: &CsvOptions) -> DataType {
+        let options = &*options.for_column(name);
         let of = |types: &BTreeMap<String, DataType>| types.get(name).cloned();
-        of(&self.declared).or_else(|| guess.remembered(&of(&self.known)?, options)).unwrap_or_else(|| guess.data_type(options))
+        of(&self.declared)
+            .or_else(|| inference.compatible_type(&of(&self.training_types)?, options))
+            .unwrap_or_else(|| inference.data_type(options))
     }
 }
 
 /// Infers the column names and types of a CSV table and counts its rows, in one pass over all files.
-pub(crate) async fn scan(
-    stores: &Stores,
+pub(crate) async fn infer_csv_table(
+    stores: &StoreRegistry,
     files: Vec<PinnedFile>,
     options: &CsvOptions,
-    wanted: &Wanted,
-    at: &str,
-) -> Result<Scan, DataError> {
-    let seen = Seen::of(stores, &files, options).await?;
+    hints: &SchemaHints,
+    job_path: &str,
+) -> Result<InferredCsvTable, DataError> {
+    let summary = CsvTableSummary::read_cached(stores, &files, options).await?;
     // The pass found quotes that are escaped with backslashes, so start again with that option.
-    if seen.needs_escape {
+    if summary.needs_escape {
         let options = CsvOptions { escape: Some('\\'), ..options.clone() };
-        return Box::pin(scan(stores, files, &options, wanted, at)).await;
+        return Box::pin(infer_csv_table(stores, files, &options, hints, job_path)).await;
     }
-    let present: HashSet<&String> = seen.names.iter().collect();
-    for name in wanted.declared.keys() {
+    let present: HashSet<&String> = summary.names.iter().collect();
+    for name in hints.declared.keys() {
         if !present.contains(name) {
-            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` not found in the files"));
-            return Err(error.hint(format!("columns: {}", seen.names.join(", "))).into());
+            let error = JobError::at(format!("{job_path}.schema.{name}"), format!("column `{name}` not found in the files"));
+            return Err(error.hint(format!("columns: {}", summary.names.join(", "))).into());
         }
     }
-    let is_said = options.decimal.is_some();
-    let options = guess::settled(options, &seen.names, &seen.guesses);
-    let columns = seen.names.iter().zip(&seen.guesses);
-    let typed: Vec<DataType> = columns.clone().map(|(name, guess)| wanted.data_type(name, guess, &options)).collect();
-    let odd = |((name, guess), to): ((&String, &Guess), &DataType)| {
-        if *to == DataType::Utf8 && !wanted.declared(name) { guess.warning(name) } else { None }
+    let has_explicit_decimal = options.decimal.is_some();
+    let options = type_inference::infer_locale(options, &summary.names, &summary.inferences);
+    let columns = summary.names.iter().zip(&summary.inferences);
+    let typed: Vec<DataType> = columns.clone().map(|(name, guess)| hints.data_type(name, guess, &options)).collect();
+    let type_warning = |((name, guess), to): ((&String, &TypeInference), &DataType)| {
+        if *to == DataType::Utf8 && !hints.is_declared(name) { guess.warning(name) } else { None }
     };
-    let taken = if is_said { Vec::new() } else { guess::taken_for_thousands(&options, &seen.names, &seen.guesses) };
-    let warnings = seen.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(odd)).chain(taken);
-    let warnings = warnings.chain(order::lacking(&files)).collect();
+    let separator_warnings = if has_explicit_decimal {
+        Vec::new()
+    } else {
+        type_inference::thousands_point_warnings(&options, &summary.names, &summary.inferences)
+    };
+    let warnings =
+        summary.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(type_warning)).chain(separator_warnings);
+    let warnings = warnings.chain(column_alignment::missing_column_warnings(&files)).collect();
     // Markers such as `NA` are null only in columns that are not strings.
     let missing =
-        |((nulls, guess), to): ((&u64, &Guess), &DataType)| nulls + if *to == DataType::Utf8 { 0 } else { guess.missing };
-    let nulls = seen.nulls.iter().zip(&seen.guesses).zip(&typed).map(missing).collect();
-    let columns = seen.names.iter().zip(&typed).map(|(name, to)| ColumnSpec { name: name.clone(), kind: types::name(to) });
+        |((nulls, guess), to): ((&u64, &TypeInference), &DataType)| nulls + if *to == DataType::Utf8 { 0 } else { guess.missing };
+    let nulls = summary.nulls.iter().zip(&summary.inferences).zip(&typed).map(missing).collect();
+    let columns = summary.names.iter().zip(&typed).map(|(name, to)| ColumnSpec { name: name.clone(), kind: types::name(to) });
     let columns: Vec<ColumnSpec> = columns.collect();
-    let is_unfit = |(name, guess): (&String, &Guess)| {
-        wanted.declared.get(name).is_some_and(|to| guess.remembered(to, &options.of_column(name)).is_none())
+    let violates_declared_type = |(name, guess): (&String, &TypeInference)| {
+        hints.declared.get(name).is_some_and(|to| guess.compatible_type(to, &options.for_column(name)).is_none())
     };
-    if seen.names.iter().zip(&seen.guesses).any(is_unfit) {
-        find_misfit(stores, &files, &options, &columns).await?;
+    if summary.names.iter().zip(&summary.inferences).any(violates_declared_type) {
+        check_declared_types(stores, &files, &options, &columns).await?;
     }
-    Ok(Scan { files, options, columns, rows: seen.rows.clone(), nulls, multiline: seen.multiline, warnings })
+    Ok(InferredCsvTable { files, options, columns, rows: summary.rows.clone(), nulls, multiline: summary.multiline, warnings })
 }
 
 /// Parses all files with the given types, and fails with the position of the first value that cannot be parsed.
-async fn find_misfit(
-    stores: &Stores,
+async fn check_declared_types(
+    stores: &StoreRegistry,
     files: &[PinnedFile],
     options: &CsvOptions,
     columns: &[ColumnSpec],
 ) -> Result<(), DataError> {
-    let key = kept::key(files, &(options, columns));
-    if CHECKED.get(key.as_deref()).is_some() {
+    let key = inference_cache::cache_key(files, &(options, columns));
+    if CHECKED_TABLES.get(key.as_deref()).is_some() {
         return Ok(());
     }
     let columns = Arc::new(columns.to_vec());
@@ -163,77 +170,77 @@ async fn find_misfit(
         .collect();
     let mut checks = TaskRunner::for_contents(stores, files).await.run_all(tasks);
     while checks.try_next().await?.is_some() {}
-    CHECKED.put(key, ());
+    CHECKED_TABLES.put(key, ());
     Ok(())
 }
 
 /// The merged summary of the values in all files.
 #[derive(Default)]
-struct Seen {
+struct CsvTableSummary {
     names: Vec<String>,
-    guesses: Vec<Guess>,
+    inferences: Vec<TypeInference>,
     rows: Vec<u64>,
     nulls: Vec<u64>,
     multiline: bool,
     /// The number of rows in which every field is empty.
-    empty: u64,
+    empty_rows: u64,
     /// The first warning about a column whose value differs from that of its partition directory.
-    beside: Option<String>,
+    partition_warning: Option<String>,
     warnings: Vec<String>,
     /// Whether the pass stopped at a quote that is escaped with a backslash, which the options do not provide for.
     needs_escape: bool,
 }
 
 /// A cache of the summaries of the tables that this process opened most recently.
-static SEEN: Kept<Seen> = Kept::new();
+static SUMMARIES: InferenceCache<CsvTableSummary> = InferenceCache::new();
 
 /// A cache of the tables whose values are known to match their declared types.
-static CHECKED: Kept<()> = Kept::new();
+static CHECKED_TABLES: InferenceCache<()> = InferenceCache::new();
 
-impl Seen {
+impl CsvTableSummary {
     /// Returns the cached summary, or reads all files.
-    async fn of(stores: &Stores, files: &[PinnedFile], options: &CsvOptions) -> Result<Arc<Self>, DataError> {
-        let key = kept::key(files, options);
-        if let Some(seen) = SEEN.get(key.as_deref()) {
-            return Ok(seen);
+    async fn read_cached(stores: &StoreRegistry, files: &[PinnedFile], options: &CsvOptions) -> Result<Arc<Self>, DataError> {
+        let key = inference_cache::cache_key(files, options);
+        if let Some(summary) = SUMMARIES.get(key.as_deref()) {
+            return Ok(summary);
         }
         let runner = TaskRunner::for_contents(stores, files).await;
         let mut summaries = runner.read_files(CsvPass::new(&runner, files, options).await?, files);
-        let mut seen = Self::default();
+        let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
-            if seen.rows.is_empty() {
-                seen.guesses = vec![Guess::default(); header.names.len()];
-                seen.nulls = vec![0; header.names.len()];
-                (seen.names, seen.warnings) = (header.names, header.warnings);
-            } else if seen.names != header.names {
+            if summary.rows.is_empty() {
+                summary.inferences = vec![TypeInference::default(); header.names.len()];
+                summary.nulls = vec![0; header.names.len()];
+                (summary.names, summary.warnings) = (header.names, header.warnings);
+            } else if summary.names != header.names {
                 let message = format!("the columns {} differ from those of {}", header.names.join(", "), files[0].location);
-                return Err(DataError::input(&files[seen.rows.len()].location, format!("{message}; {APART}")));
+                return Err(DataError::input(&files[summary.rows.len()].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
             }
-            seen.multiline |= header.multiline;
-            if seen.beside.is_none() {
-                seen.beside = header.folder_warning;
-                seen.warnings.extend(seen.beside.clone());
+            summary.multiline |= header.multiline;
+            if summary.partition_warning.is_none() {
+                summary.partition_warning = header.folder_warning;
+                summary.warnings.extend(summary.partition_warning.clone());
             }
             match records? {
-                Some(found) => seen.take(found),
-                None => return Ok(SEEN.put(key, Self { needs_escape: true, ..Self::default() })),
+                Some(found) => summary.add_file(found),
+                None => return Ok(SUMMARIES.put(key, Self { needs_escape: true, ..Self::default() })),
             }
         }
-        if options.lenient && seen.empty > 0 {
-            let first = seen.names.first().map_or("", String::as_str);
-            let rows = if seen.empty == 1 { "1 row has".to_owned() } else { format!("{} rows have", seen.empty) };
+        if options.lenient && summary.empty_rows > 0 {
+            let first = summary.names.first().map_or("", String::as_str);
+            let rows = if summary.empty_rows == 1 { "1 row has".to_owned() } else { format!("{} rows have", summary.empty_rows) };
             let remedy = format!("filter such rows with `WHERE \"{first}\" IS NOT NULL`");
-            seen.warnings.push(format!("{rows} only delimiters and no value in any column; {remedy}"));
+            summary.warnings.push(format!("{rows} only delimiters and no value in any column; {remedy}"));
         }
-        Ok(SEEN.put(key, seen))
+        Ok(SUMMARIES.put(key, summary))
     }
 
     /// Adds the summary of the next file.
-    fn take(&mut self, file: Common) {
+    fn add_file(&mut self, file: CsvRecordSummary) {
         self.rows.push(file.rows);
         self.multiline |= file.multiline;
-        self.empty += file.empty;
-        self.guesses.iter_mut().zip(file.guesses).for_each(|(guess, next)| guess.merge(next));
+        self.empty_rows += file.empty;
+        self.inferences.iter_mut().zip(file.guesses).for_each(|(inference, next)| inference.merge(next));
         self.nulls.iter_mut().zip(file.nulls).for_each(|(nulls, next)| *nulls += next);
     }
 }
@@ -250,7 +257,7 @@ pub fn batch_rows(columns: usize) -> usize {
 }
 
 /// Reads one CSV file as batches of string columns.
-pub(crate) struct Text {
+pub(crate) struct CsvStringReader {
     file: PinnedFile,
     names: Vec<String>,
     warnings: Vec<String>,
@@ -258,30 +265,42 @@ pub(crate) struct Text {
     decoder: FieldDecoder,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
     pending: Bytes,
-    record: u64,
-    ended: bool,
+    records_read: u64,
+    is_eof: bool,
     /// Whether a name or value with a line break has been read.
     multiline: bool,
     /// Whether a quoted field with a backslash-escaped quote has been seen, although the options have no escape
     /// character.
-    escapes: bool,
+    has_escaped_quotes: bool,
 }
 
-impl Text {
+impl CsvStringReader {
     /// Opens a file and reads the names of its columns.
-    pub(crate) async fn open(stores: &Stores, file: &PinnedFile, options: &CsvOptions) -> Result<Self, DataError> {
+    pub(crate) async fn open(stores: &StoreRegistry, file: &PinnedFile, options: &CsvOptions) -> Result<Self, DataError> {
         let object = file.open(stores)?;
-        let mut bytes = text(&object, &file.packing.clone().unwrap_or_default());
+        let mut bytes = decoded_text(&object, &file.packing.clone().unwrap_or_default());
         // The first chunk contains a header of any reasonable length.
         let first = bytes.next().await.transpose()?.unwrap_or_default();
         let start = if first.starts_with(BOM) { BOM.len() } else { 0 };
         let pending = first.slice(start..);
-        let head = &pending[..pending.len().min(packing::HEAD)];
-        let Names { names, warnings, multiline } = names(head, options).map_err(|m| DataError::input(&file.location, m))?;
-        let (file, options, decoder) = (file.clone(), options.clone(), decoder(&names, options, options.header));
-        let mut text =
-            Self { file, names, warnings, options, decoder, bytes, pending, record: 0, ended: false, multiline, escapes: false };
-        text.look_for_escapes();
+        let head = &pending[..pending.len().min(decode::HEAD_BYTES)];
+        let ParsedHeader { names, warnings, multiline } =
+            read_header(head, options).map_err(|m| DataError::input(&file.location, m))?;
+        let (file, options, decoder) = (file.clone(), options.clone(), field_decoder(&names, options, options.header));
+        let mut text = Self {
+            file,
+            names,
+            warnings,
+            options,
+            decoder,
+            bytes,
+            pending,
+            records_read: 0,
+            is_eof: false,
+            multiline,
+            has_escaped_quotes: false,
+        };
+        text.detect_escaped_quotes();
         Ok(text)
     }
 
@@ -289,24 +308,24 @@ impl Text {
     pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>, DataError> {
         loop {
             if self.pending.is_empty()
-                && let Some(piece) = self.bytes.next().await.transpose()?
+                && let Some(chunk) = self.bytes.next().await.transpose()?
             {
-                self.pending = piece;
-                self.look_for_escapes();
+                self.pending = chunk;
+                self.detect_escaped_quotes();
             }
             // An empty buffer signals the end of the file to the decoder.
-            self.ended = self.pending.is_empty();
+            self.is_eof = self.pending.is_empty();
             let used = self.decoder.decode(&self.pending).map_err(|e| self.error(&e))?;
             self.pending = self.pending.slice(used..);
-            if self.decoder.capacity() == 0 || self.ended {
+            if self.decoder.capacity() == 0 || self.is_eof {
                 let batch = self.decoder.flush().map_err(|e| self.error(&e))?;
                 match batch {
                     Some(batch) => {
-                        self.record += batch.num_rows() as u64;
+                        self.records_read += batch.num_rows() as u64;
                         self.multiline |= batch.columns().iter().any(|c| c.as_string::<i32>().values().contains(&b'\n'));
                         return Ok(Some(batch));
                     }
-                    None if self.ended => return Ok(None),
+                    None if self.is_eof => return Ok(None),
                     None => {}
                 }
             }
@@ -317,31 +336,33 @@ impl Text {
     ///
     /// The sign is a `\"` inside a quoted field that is followed by neither a delimiter, a line break nor another
     /// quote, which is invalid in RFC 4180.
-    fn look_for_escapes(&mut self) {
-        if !self.options.lenient || self.options.escape.is_some() || self.escapes {
+    fn detect_escaped_quotes(&mut self) {
+        if !self.options.lenient || self.options.escape.is_some() || self.has_escaped_quotes {
             return;
         }
         let (text, delimiter) = (&self.pending, self.options.delimiter.map_or(b',', |delimiter| delimiter as u8));
-        self.escapes = memchr::memmem::find_iter(text, b"\\\"").any(|at| {
-            let begins = memchr::memrchr(b'"', &text[..at]).is_some_and(|quote| match quote.checked_sub(1) {
+        self.has_escaped_quotes = memchr::memmem::find_iter(text, b"\\\"").any(|position| {
+            let is_in_quoted_field = memchr::memrchr(b'"', &text[..position]).is_some_and(|quote| match quote.checked_sub(1) {
                 Some(before) => text[before] == delimiter || matches!(text[before], b'\n' | b'\r'),
                 None => true,
             });
-            begins && text.get(at + 2).is_some_and(|next| *next != delimiter && !matches!(next, b'\n' | b'\r' | b'"'))
+            is_in_quoted_field
+                && text.get(position + 2).is_some_and(|next| *next != delimiter && !matches!(next, b'\n' | b'\r' | b'"'))
         });
     }
 
     fn error(&self, error: &ArrowError) -> DataError {
-        DataError::input(&self.file.location, unreadable(error))
+        DataError::input(&self.file.location, parse_error_message(error))
     }
 }
 
 /// Returns the message for text that cannot be split into fields.
-fn unreadable(error: &ArrowError) -> String {
+fn parse_error_message(error: &ArrowError) -> String {
     let message = error.to_string();
     let plain = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
     let remedy = if plain.contains("UTF-8") {
-        "; the file is not UTF-8: set its encoding, for example `encoding: windows-1252` under `csv` in the job file, or --encoding windows-1252"
+        "; the file is not UTF-8: set its encoding, for example `encoding: windows-1252` under `csv` in the job file, or \
+         --encoding windows-1252"
     } else {
         ""
     };
@@ -349,18 +370,23 @@ fn unreadable(error: &ArrowError) -> String {
 }
 
 /// Adds a hint to an input error if the records at the start of the file have different numbers of fields.
-pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &CsvOptions, error: DataError) -> DataError {
+pub(crate) async fn add_error_hint(
+    stores: &StoreRegistry,
+    files: &[PinnedFile],
+    options: &CsvOptions,
+    error: DataError,
+) -> DataError {
     let DataError::Input { what, message } = error else { return error };
-    let of = |file: &&PinnedFile| file.location == what;
+    let is_failed_file = |file: &&PinnedFile| file.location == what;
     let found = async {
-        let file = files.iter().find(of)?;
-        let (_, head) = packing::look(&file.open(stores).ok()?, options, "").await.ok()?;
+        let file = files.iter().find(is_failed_file)?;
+        let (_, head) = decode::detect_decoding(&file.open(stores).ok()?, options, "").await.ok()?;
         let skip = file.packing.as_ref().map_or(0, |packing| packing.skip);
-        let (line, is_blank) = layout::first_uneven(&head.text, skip, options)?;
+        let (line, is_blank) = dialect::first_ragged_line(&head.text, skip, options)?;
         if is_blank {
             return Some(format!("line {line} contains only whitespace; remove it"));
         }
-        layout::advice(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
+        dialect::ragged_rows_hint(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
     };
     match found.await {
         Some(advice) => DataError::Input { what, message: format!("{message}; {advice}") },
@@ -372,37 +398,47 @@ pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &Csv
 ///
 /// # Errors
 /// A value cannot be parsed. The error has its row index, if that is known, and a message.
-pub fn values(texts: &ArrayRef, column: &str, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, (Option<usize>, String)> {
-    match value::read(texts, to, &options.of_column(column)) {
+pub fn parse_column(
+    strings: &ArrayRef,
+    column: &str,
+    to: &DataType,
+    options: &CsvOptions,
+) -> Result<ArrayRef, (Option<usize>, String)> {
+    match value::parse_strings(strings, to, &options.for_column(column)) {
         Ok(Ok(typed)) => Ok(typed),
-        Ok(Err(misfit)) => {
-            let message = format!("column `{column}`: cannot parse `{}` as {}", misfit.value, types::name(to));
-            Err((Some(misfit.row), message))
+        Ok(Err(invalid)) => {
+            let message = format!("column `{column}`: cannot parse `{}` as {}", invalid.value, types::name(to));
+            Err((Some(invalid.row), message))
         }
         Err(error) => Err((None, format!("column `{column}`: {error}"))),
     }
 }
 
 /// Reads one CSV file as batches of typed columns.
-pub struct Typed {
-    text: Text,
+pub struct CsvTypedReader {
+    reader: CsvStringReader,
     schema: SchemaRef,
 }
 
-impl Typed {
+impl CsvTypedReader {
     /// Opens a file whose columns have the types of `schema`.
-    pub async fn open(stores: &Stores, file: &PinnedFile, options: &CsvOptions, schema: SchemaRef) -> Result<Self, DataError> {
-        Ok(Self { text: Text::open(stores, file, options).await?, schema })
+    pub async fn open(
+        stores: &StoreRegistry,
+        file: &PinnedFile,
+        options: &CsvOptions,
+        schema: SchemaRef,
+    ) -> Result<Self, DataError> {
+        Ok(Self { reader: CsvStringReader::open(stores, file, options).await?, schema })
     }
 
     /// Returns the columns of the next batch, or `None` at the end of the file.
     pub async fn next(&mut self) -> Result<Option<Vec<ArrayRef>>, DataError> {
-        let first = self.text.record;
-        let Some(batch) = self.text.next().await? else { return Ok(None) };
+        let first = self.reader.records_read;
+        let Some(batch) = self.reader.next().await? else { return Ok(None) };
         let read = |(column, field): (&ArrayRef, &Arc<Field>)| {
-            values(column, field.name(), field.data_type(), &self.text.options).map_err(|(row, message)| {
+            parse_column(column, field.name(), field.data_type(), &self.reader.options).map_err(|(row, message)| {
                 let record = row.map_or_else(String::new, |row| format!("record {}, ", first + row as u64 + 1));
-                DataError::input(&self.text.file.location, format!("{record}{message}"))
+                DataError::input(&self.reader.file.location, format!("{record}{message}"))
             })
         };
         batch.columns().iter().zip(self.schema.fields()).map(read).collect::<Result<Vec<_>, _>>().map(Some)
@@ -410,13 +446,13 @@ impl Typed {
 }
 
 /// Returns the column types that the job declares and those that a model's record stores for the table.
-pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
+pub(crate) fn schema_hints(table: &TableSpec, job_path: &str) -> Result<SchemaHints, JobError> {
     let mut declared = BTreeMap::new();
     for (name, kind) in &table.schema {
-        let unknown = || JobError::at(format!("{at}.schema.{name}"), format!("unknown type `{kind}`"));
+        let unknown = || JobError::at(format!("{job_path}.schema.{name}"), format!("unknown type `{kind}`"));
         let data_type = types::parse(kind).ok_or_else(|| unknown().hint(format!("types: {}", types::DECLARABLE)))?;
         declared.insert(name.clone(), data_type);
     }
-    let known = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
-    Ok(Wanted { declared, known, removed: table.removed.clone() })
+    let training_types = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
+    Ok(SchemaHints { declared, training_types, removed: table.removed.clone() })
 }

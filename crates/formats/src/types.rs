@@ -16,19 +16,19 @@ pub const OPAQUE: &str = "opaque";
 
 /// Type name for strings in Parquet files that lack the UTF8 annotation, as written by Impala and Hive. They must be
 /// read as binary.
-pub const UNMARKED: &str = "unmarked_utf8";
+pub const UNMARKED_UTF8: &str = "unmarked_utf8";
 
 /// Type name for 16-byte UUIDs, which are read as strings in `8-4-4-4-12` form.
 pub const UUID: &str = "uuid";
 
 /// Type name for times of day, which are read as strings.
-pub(crate) const CLOCK: &str = "time";
+pub(crate) const TIME_OF_DAY: &str = "time";
 
 /// Type name for Spark ML vectors, which are read as lists of floats.
 pub const VECTOR: &str = "vector";
 
 /// Assumed length of a vector when only its type is known.
-const VECTOR_NUMBERS: u64 = 512;
+const ASSUMED_VECTOR_LENGTH: u64 = 512;
 
 /// A named column and the name of its type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +59,10 @@ pub(crate) fn source_type(data_type: &DataType) -> Option<DataType> {
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => list(match item.data_type() {
             T::Float16 | T::Float32 => T::Float32,
             T::Float64 => T::Float64,
-            whole if whole.is_integer() && *whole != T::UInt64 => T::Int64,
+            integer if integer.is_integer() && *integer != T::UInt64 => T::Int64,
             _ => return None,
         }),
-        t if simple(t) => t.clone(),
+        t if is_supported_scalar(t) => t.clone(),
         _ => return None,
     })
 }
@@ -90,11 +90,13 @@ fn is_spark_vector(kind: &DataType) -> bool {
 }
 
 /// Returns the name of the type that SQL sees for a field of a file.
-pub fn name_of(field: &Field) -> String {
-    let says = |key: &str, what: &str| field.metadata().get(key).is_some_and(|said| said == what);
+pub fn field_type_name(field: &Field) -> String {
+    let has_metadata = |key: &str, what: &str| field.metadata().get(key).is_some_and(|value| value == what);
     match field.data_type() {
-        DataType::Time32(_) | DataType::Time64(_) => CLOCK.to_owned(),
-        DataType::FixedSizeBinary(16) if says("logicalType", "uuid") || says("ARROW:extension:name", "arrow.uuid") => {
+        DataType::Time32(_) | DataType::Time64(_) => TIME_OF_DAY.to_owned(),
+        DataType::FixedSizeBinary(16)
+            if has_metadata("logicalType", "uuid") || has_metadata("ARROW:extension:name", "arrow.uuid") =>
+        {
             UUID.to_owned()
         }
         stored if is_spark_vector(stored) => VECTOR.to_owned(),
@@ -103,7 +105,7 @@ pub fn name_of(field: &Field) -> String {
 }
 
 /// Makes names unique by appending the next free number to duplicates: `a`, `a_2`.
-pub(crate) fn numbered(given: &[String]) -> Vec<String> {
+pub(crate) fn deduplicate_names(given: &[String]) -> Vec<String> {
     let mut taken: HashSet<String> = given.iter().cloned().collect();
     // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
     let mut numbers: HashMap<&str, usize> = HashMap::new();
@@ -145,17 +147,17 @@ pub fn prepared_type(data_type: &DataType) -> Option<DataType> {
     }
 }
 
-fn simple(data_type: &DataType) -> bool {
+fn is_supported_scalar(data_type: &DataType) -> bool {
     use DataType as T;
     data_type.is_integer()
         || matches!(data_type, T::Boolean | T::Float32 | T::Float64 | T::Date32 | T::Timestamp(_, _) | T::Decimal128(_, _))
 }
 
 /// Returns the number of numeric values per row of this type, for choosing the shard size.
-pub fn numbers(data_type: &DataType) -> u64 {
+pub fn numeric_values_per_row(data_type: &DataType) -> u64 {
     match data_type {
         DataType::Utf8 => 0,
-        DataType::List(_) => VECTOR_NUMBERS,
+        DataType::List(_) => ASSUMED_VECTOR_LENGTH,
         _ => 1,
     }
 }
@@ -191,7 +193,7 @@ pub fn parse(name: &str) -> Option<DataType> {
         "uint64" => T::UInt64,
         "float32" => T::Float32,
         "float64" | "float" | "double" => T::Float64,
-        "utf8" | "text" | "string" | UNMARKED | UUID | CLOCK => T::Utf8,
+        "utf8" | "text" | "string" | UNMARKED_UTF8 | UUID | TIME_OF_DAY => T::Utf8,
         "date" | "date32" => T::Date32,
         "timestamp" => timestamp_utc(),
         "list(int64)" => list(T::Int64),
@@ -276,13 +278,13 @@ mod tests {
     }
 
     #[test]
-    fn twins_are_numbered() {
+    fn duplicate_names_get_suffixes() {
         let names = ["a", "b", "a", "a_2", "a"].map(str::to_owned);
-        assert_eq!(numbered(&names), ["a", "b", "a_3", "a_2", "a_4"]);
+        assert_eq!(deduplicate_names(&names), ["a", "b", "a_3", "a_2", "a_4"]);
     }
 
     #[test]
-    fn text_and_zones_become_one_type() {
+    fn string_and_zoned_types_are_normalized() {
         assert_eq!(source_type(&DataType::LargeUtf8), Some(DataType::Utf8));
         let berlin = DataType::Timestamp(TimeUnit::Microsecond, Some("Europe/Berlin".into()));
         assert_eq!(prepared_type(&berlin), parse("timestamp_us_utc"));

@@ -8,13 +8,13 @@ use arrow::datatypes::{Field, Float64Type, Int8Type, Int32Type};
 use arrow::error::ArrowError;
 
 /// Maximum length of a sparse vector that is converted to dense form. Declared sizes can be in the billions.
-const MOST: usize = 65_536;
+const MAX_DENSE_LENGTH: usize = 65_536;
 
 /// The `type` value of a sparse Spark ML vector.
 const SPARSE: i8 = 0;
 
 /// Converts Spark ML vectors to dense lists.
-pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
+pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
     let part = |name: &str| vectors.column_by_name(name).ok_or_else(|| format!("a vector has no `{name}`"));
     let (kinds, sizes) = (part("type")?.as_primitive::<Int8Type>(), part("size")?.as_primitive::<Int32Type>());
     let (indices, values) = (part("indices")?.as_list::<i32>(), part("values")?.as_list::<i32>());
@@ -25,16 +25,17 @@ pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
             let given = values.value(row);
             let given = given.as_primitive::<Float64Type>().values();
             if kinds.is_valid(row) && kinds.value(row) == SPARSE {
-                let (size, places) = (usize::try_from(sizes.value(row)).unwrap_or(usize::MAX), indices.value(row));
-                if size > MOST {
+                let (size, positions) = (usize::try_from(sizes.value(row)).unwrap_or(usize::MAX), indices.value(row));
+                if size > MAX_DENSE_LENGTH {
                     return Err(format!(
-                        "a sparse vector of size {size} exceeds the limit of {MOST}; for hashed text, read the original text and use the `hash_words` step instead"
+                        "a sparse vector of size {size} exceeds the limit of {MAX_DENSE_LENGTH}; for hashed text, read \
+                         the original text and use the `hash_words` step instead"
                     ));
                 }
                 numbers.resize(before + size, 0.0);
-                for (place, value) in places.as_primitive::<Int32Type>().values().iter().zip(given) {
-                    let slot = usize::try_from(*place).ok().and_then(|place| numbers[before..].get_mut(place));
-                    *slot.ok_or_else(|| format!("index {place} is out of range for a vector of size {size}"))? = *value;
+                for (index, value) in positions.as_primitive::<Int32Type>().values().iter().zip(given) {
+                    let slot = usize::try_from(*index).ok().and_then(|index| numbers[before..].get_mut(index));
+                    *slot.ok_or_else(|| format!("index {index} is out of range for a vector of size {size}"))? = *value;
                 }
             } else {
                 numbers.extend(given);
@@ -51,7 +52,7 @@ pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
 
 /// Parses a string such as `[1, 2.5]` or `1 2.5`, in which `null` and `nan` are missing values. Returns `None` if it is
 /// not a vector.
-fn numbers(text: &str) -> Option<Vec<Option<f64>>> {
+fn parse_vector(text: &str) -> Option<Vec<Option<f64>>> {
     let text = text.trim();
     let inner = text.strip_prefix('[').map_or(Some(text), |text| text.strip_suffix(']'))?.trim();
     let number = |word: &str| match word {
@@ -69,15 +70,15 @@ fn numbers(text: &str) -> Option<Vec<Option<f64>>> {
 }
 
 /// Returns whether a string is a non-empty, bracketed list of numbers.
-pub(crate) fn is_written(text: &str) -> bool {
-    text.starts_with('[') && numbers(text).is_some_and(|numbers| !numbers.is_empty())
+pub(crate) fn is_vector_literal(text: &str) -> bool {
+    text.starts_with('[') && parse_vector(text).is_some_and(|numbers| !numbers.is_empty())
 }
 
 /// Parses strings as vectors. Invalid strings become null.
-pub(crate) fn parsed(texts: &StringArray) -> ArrayRef {
+pub(crate) fn parse_vectors(texts: &StringArray) -> ArrayRef {
     let mut out = ListBuilder::new(Float64Builder::new());
     for text in texts {
-        match text.and_then(numbers) {
+        match text.and_then(parse_vector) {
             Some(numbers) => out.append_value(numbers),
             None => out.append_null(),
         }
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vectors_are_read_as_tools_write_them() {
+    fn common_vector_formats_are_parsed() {
         let some = |numbers: &[f64]| Some(numbers.iter().copied().map(Some).collect::<Vec<_>>());
         for (text, expected) in [
             ("[1, -2.5e3]", some(&[1.0, -2500.0])),
@@ -102,8 +103,8 @@ mod tests {
             ("[\"a\"]", None),
             ("[1,, 2]", None),
         ] {
-            assert_eq!(numbers(text), expected, "{text}");
+            assert_eq!(parse_vector(text), expected, "{text}");
         }
-        assert!(is_written("[1]") && !is_written("1") && !is_written("[]") && !is_written("[[1]]"));
+        assert!(is_vector_literal("[1]") && !is_vector_literal("1") && !is_vector_literal("[]") && !is_vector_literal("[[1]]"));
     }
 }

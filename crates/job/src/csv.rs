@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The dialect of a delimited text file. Unset options are detected if the table's read rules allow it
-/// ([`crate::reading`]), and otherwise follow RFC 4180.
+/// ([`crate::read_rules`]), and otherwise follow RFC 4180.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CsvOptions {
@@ -72,7 +72,7 @@ impl Default for CsvOptions {
 
 impl CsvOptions {
     /// Returns the effective options for one column.
-    pub fn of_column(&self, name: &str) -> Cow<'_, Self> {
+    pub fn for_column(&self, name: &str) -> Cow<'_, Self> {
         match self.points.iter().any(|column| column == name) {
             true => Cow::Owned(Self { decimal: None, thousands: None, ..self.clone() }),
             false => Cow::Borrowed(self),
@@ -107,7 +107,7 @@ mod one_or_many {
 
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
-    enum Texts {
+    enum OneOrMany {
         One(String),
         Many(Vec<String>),
     }
@@ -121,10 +121,10 @@ mod one_or_many {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-        Ok(match Option::<Texts>::deserialize(deserializer)? {
+        Ok(match Option::<OneOrMany>::deserialize(deserializer)? {
             None => Vec::new(),
-            Some(Texts::One(text)) => vec![text],
-            Some(Texts::Many(texts)) => texts,
+            Some(OneOrMany::One(text)) => vec![text],
+            Some(OneOrMany::Many(texts)) => texts,
         })
     }
 }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_of_the_first_release_read_as_they_did() {
+    fn options_from_first_release_still_deserialize() {
         let old = r#"{"delimiter": ";", "header": false, "null": "NA"}"#;
         let options: CsvOptions = serde_json::from_str(old).unwrap();
         let expected = CsvOptions { delimiter: Some(';'), header: false, null: vec!["NA".into()], ..CsvOptions::default() };

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::decision::calibration::Method;
-use sheaf_learn::decision::threshold::Threshold;
+use sheaf_learn::decision::calibration::CalibrationMethod;
+use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics::{self, fairness};
-use sheaf_learn::task::Task;
+use sheaf_learn::task::PredictionTask;
 
 /// The pseudo-split name with which a metric threshold refers to the cross-validation mean.
 pub const FOLDS: &str = "folds";
@@ -15,7 +15,7 @@ pub const FOLDS: &str = "folds";
 /// The `evaluate` section.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Evaluate {
+pub struct EvaluateSpec {
     /// Metric names. If empty, the task's default metrics are used.
     pub metrics: Vec<String>,
     /// Custom metrics by name, defined as SQL over the predictions.
@@ -24,34 +24,34 @@ pub struct Evaluate {
     /// Splits to evaluate: train, validation or test. If empty, all are evaluated.
     pub segments: Vec<String>,
     /// Metric thresholds, in the order of the job file.
-    pub limits: Vec<Limit>,
+    pub limits: Vec<MetricThreshold>,
     /// Probability calibration method.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub calibrate: Option<Method>,
+    pub calibrate: Option<CalibrationMethod>,
     /// Method for choosing the decision threshold. Defaults to 0.5.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub threshold: Option<Threshold>,
+    pub threshold: Option<ThresholdCriterion>,
     /// Prepared columns, or combinations of them, by whose values the metrics are broken down.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub slices: Vec<Vec<String>>,
     /// Groups to compare with fairness metrics.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub fairness: Option<Fairness>,
+    pub fairness: Option<FairnessSpec>,
     /// Confidence intervals for the metrics.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub confidence: Option<Confidence>,
+    pub confidence: Option<ConfidenceSpec>,
     /// Permutation importance and partial dependence.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub explain: Option<Explanation>,
+    pub explain: Option<ExplanationSpec>,
     /// Champion/challenger comparison, written as `publish.promote` in a job file.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub contest: Option<Contest>,
+    pub contest: Option<PromotionRule>,
 }
 
 /// A promotion rule: the new model takes over an alias if it beats the alias's current model on the test split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Contest {
+pub struct PromotionRule {
     /// The alias.
     pub alias: String,
     /// The metric to compare.
@@ -62,58 +62,61 @@ pub struct Contest {
     pub by: f64,
 }
 
-impl Evaluate {
+impl EvaluateSpec {
     /// Returns whether a split is evaluated. Cross-validation folds always are.
-    pub fn measures(&self, segment: &str) -> bool {
+    pub fn evaluates_split(&self, segment: &str) -> bool {
         segment == FOLDS || self.segments.is_empty() || self.segments.iter().any(|name| name == segment)
     }
 
     /// Returns the built-in metrics to compute: the requested or default ones, plus those needed by metric thresholds,
     /// the decision threshold and promotion. Custom and fairness metrics are excluded.
-    pub fn metric_names(&self, task: Task) -> Vec<String> {
-        let usual = if self.metrics.is_empty() { metrics::usual(task) } else { Vec::new() };
-        let needed = self.limits.iter().map(|limit| &limit.metric).chain(self.threshold.iter().filter_map(Threshold::metric));
+    pub fn metric_names(&self, task: PredictionTask) -> Vec<String> {
+        let defaults = if self.metrics.is_empty() { metrics::default_metric_names(task) } else { Vec::new() };
+        let needed =
+            self.limits.iter().map(|limit| &limit.metric).chain(self.threshold.iter().filter_map(ThresholdCriterion::metric));
         let needed = needed.chain(self.contest.iter().map(|contest| &contest.metric));
-        self.built_in(usual.into_iter().chain(self.metrics.iter().chain(needed).map(String::as_str)))
+        self.built_in_metrics(defaults.into_iter().chain(self.metrics.iter().chain(needed).map(String::as_str)))
     }
 
     /// Returns the distinct canonical names of the built-in metrics among `names`.
-    pub fn built_in<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    pub fn built_in_metrics<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
         let names = names.into_iter().filter(|name| self.is_built_in(name));
-        once_each(names.map(|name| metrics::canonical_name(name).to_owned()))
+        unique_in_order(names.map(|name| metrics::canonical_name(name).to_owned()))
     }
 
     /// Returns whether a name refers to neither a custom metric nor a fairness metric.
     pub fn is_built_in(&self, name: &str) -> bool {
-        !self.own.contains_key(name) && fairness::called(name).is_none()
+        !self.own.contains_key(name) && fairness::find_fairness_metric(name).is_none()
     }
 
     /// Returns all column combinations to slice by: the requested ones, plus those needed by fairness metrics and
     /// metric thresholds.
-    pub fn slicings(&self) -> Vec<Vec<String>> {
+    pub fn slice_columns(&self) -> Vec<Vec<String>> {
         let limited = self.limits.iter().map(|limit| &limit.slice).filter(|slice| !slice.is_empty());
-        once_each(self.slices.iter().chain(self.fairness.iter().flat_map(|fairness| &fairness.columns)).chain(limited).cloned())
+        unique_in_order(
+            self.slices.iter().chain(self.fairness.iter().flat_map(|fairness| &fairness.columns)).chain(limited).cloned(),
+        )
     }
 
     /// Returns whether the calibration or the decision threshold must be fitted on held-out rows.
-    pub fn chooses(&self) -> bool {
-        self.calibrate.is_some() || !matches!(self.threshold, None | Some(Threshold::At(_)))
+    pub fn needs_holdout(&self) -> bool {
+        self.calibrate.is_some() || !matches!(self.threshold, None | Some(ThresholdCriterion::At(_)))
     }
 
     /// Returns whether the job needs more than the built-in metrics of entire splits.
-    pub fn looks_closer(&self) -> bool {
-        !self.own.is_empty() || self.confidence.is_some() || !self.slicings().is_empty() || !self.baselines().is_empty()
+    pub fn needs_detailed_analysis(&self) -> bool {
+        !self.own.is_empty() || self.confidence.is_some() || !self.slice_columns().is_empty() || !self.baselines().is_empty()
     }
 
     /// Returns the distinct baseline models that metric thresholds and the promotion rule refer to.
     pub fn baselines(&self) -> Vec<&String> {
-        let limiting = self.limits.iter().flat_map(Limit::baselines).map(|baseline| &baseline.model);
-        once_each(limiting.chain(self.contest.iter().map(|contest| &contest.alias)))
+        let limiting = self.limits.iter().flat_map(MetricThreshold::baselines).map(|baseline| &baseline.model);
+        unique_in_order(limiting.chain(self.contest.iter().map(|contest| &contest.alias)))
     }
 }
 
 /// Removes duplicates, retaining the first occurrence of each item.
-pub(crate) fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
+pub(crate) fn unique_in_order<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut out = Vec::new();
     for item in items {
         if !out.contains(&item) {
@@ -126,7 +129,7 @@ pub(crate) fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> 
 /// The groups to compare with fairness metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Fairness {
+pub struct FairnessSpec {
     /// Prepared columns, or combinations of them, that define the groups.
     pub columns: Vec<Vec<String>>,
     /// The class that is the favorable outcome. `true` and `false` mean the positive and the negative class.
@@ -136,14 +139,14 @@ pub struct Fairness {
 /// Settings for bootstrap confidence intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Confidence {
+pub struct ConfidenceSpec {
     /// Confidence level: the fraction of the replicates that an interval covers.
     pub level: f64,
     /// Number of bootstrap replicates.
     pub replicates: u32,
 }
 
-impl Default for Confidence {
+impl Default for ConfidenceSpec {
     fn default() -> Self {
         Self { level: 0.95, replicates: 200 }
     }
@@ -152,7 +155,7 @@ impl Default for Confidence {
 /// Settings for permutation importance and partial dependence.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Explanation {
+pub struct ExplanationSpec {
     /// The metric whose degradation measures importance. Defaults to the job's first metric.
     pub metric: Option<String>,
     /// Number of times to permute each feature.
@@ -164,7 +167,7 @@ pub struct Explanation {
 /// Bounds on one metric of one split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Limit {
+pub struct MetricThreshold {
     /// train, validation, test or [`FOLDS`].
     pub segment: String,
     /// Name of a built-in, custom or fairness metric.
@@ -184,13 +187,13 @@ pub struct Limit {
     pub max: Option<f64>,
     /// A baseline model whose metric on the same rows is the lower bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_below: Option<Baseline>,
+    pub not_below: Option<BaselineModel>,
     /// A baseline model whose metric on the same rows is the upper bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_above: Option<Baseline>,
+    pub not_above: Option<BaselineModel>,
 }
 
-impl Limit {
+impl MetricThreshold {
     /// Returns the threshold's key in a job file, such as `test.auc[region]`.
     pub fn name(&self) -> String {
         let slice = if self.slice.is_empty() { String::new() } else { format!("[{}]", self.slice.join(",")) };
@@ -198,7 +201,7 @@ impl Limit {
     }
 
     /// Returns the baseline models that the threshold refers to.
-    pub fn baselines(&self) -> impl Iterator<Item = &Baseline> {
+    pub fn baselines(&self) -> impl Iterator<Item = &BaselineModel> {
         self.not_below.iter().chain(&self.not_above)
     }
 }
@@ -206,7 +209,7 @@ impl Limit {
 /// Another model whose metric serves as a bound.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Baseline {
+pub struct BaselineModel {
     /// An alias of the job's own model, or `NAME@…`.
     pub model: String,
     /// Tolerance by which the new model may be worse than the baseline.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The file format of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Format {
+pub enum TableFormat {
     /// Apache Parquet.
     Parquet,
     /// Delimited text.
@@ -23,70 +23,94 @@ pub enum Format {
 }
 
 /// The static properties of a format.
-struct Facts {
-    format: Format,
+struct FormatInfo {
+    format: TableFormat,
     /// Name in job files and stored documents.
     name: &'static str,
     /// Display name.
     title: &'static str,
     /// File extensions in lower case, without the dot. They are also accepted as format names.
-    endings: &'static [&'static str],
+    extensions: &'static [&'static str],
     /// Whether an entire file may be compressed.
-    packs: bool,
+    compressible: bool,
 }
 
-const FORMATS: &[Facts] = &[
-    Facts { format: Format::Parquet, name: "parquet", title: "Parquet", endings: &["parquet", "pq"], packs: false },
-    Facts { format: Format::Csv, name: "csv", title: "delimited text", endings: &["csv", "tsv", "txt", "tab"], packs: true },
-    Facts { format: Format::Json, name: "json", title: "JSON", endings: &["json", "jsonl", "ndjson"], packs: true },
-    Facts {
-        format: Format::Arrow,
+const FORMATS: &[FormatInfo] = &[
+    FormatInfo {
+        format: TableFormat::Parquet,
+        name: "parquet",
+        title: "Parquet",
+        extensions: &["parquet", "pq"],
+        compressible: false,
+    },
+    FormatInfo {
+        format: TableFormat::Csv,
+        name: "csv",
+        title: "delimited text",
+        extensions: &["csv", "tsv", "txt", "tab"],
+        compressible: true,
+    },
+    FormatInfo {
+        format: TableFormat::Json,
+        name: "json",
+        title: "JSON",
+        extensions: &["json", "jsonl", "ndjson"],
+        compressible: true,
+    },
+    FormatInfo {
+        format: TableFormat::Arrow,
         name: "arrow",
         title: "Arrow IPC",
-        endings: &["arrow", "arrows", "ipc", "feather"],
-        packs: false,
+        extensions: &["arrow", "arrows", "ipc", "feather"],
+        compressible: false,
     },
-    Facts { format: Format::Avro, name: "avro", title: "Avro", endings: &["avro"], packs: false },
-    Facts { format: Format::Libsvm, name: "libsvm", title: "LIBSVM", endings: &["libsvm", "svmlight", "svm"], packs: true },
-    Facts { format: Format::Delta, name: "delta", title: "Delta", endings: &[], packs: false },
+    FormatInfo { format: TableFormat::Avro, name: "avro", title: "Avro", extensions: &["avro"], compressible: false },
+    FormatInfo {
+        format: TableFormat::Libsvm,
+        name: "libsvm",
+        title: "LIBSVM",
+        extensions: &["libsvm", "svmlight", "svm"],
+        compressible: true,
+    },
+    FormatInfo { format: TableFormat::Delta, name: "delta", title: "Delta", extensions: &[], compressible: false },
 ];
 
 /// File extensions of compressed files.
-const PACKED: &[&str] = &[".gz", ".zst", ".bz2", ".xz"];
+const COMPRESSION_EXTENSIONS: &[&str] = &[".gz", ".zst", ".bz2", ".xz"];
 
-impl Format {
+impl TableFormat {
     /// Returns all formats, the most common first.
-    pub fn all() -> impl Iterator<Item = Format> {
+    pub fn all() -> impl Iterator<Item = TableFormat> {
         FORMATS.iter().map(|facts| facts.format)
     }
 
-    fn facts(self) -> &'static Facts {
+    fn info(self) -> &'static FormatInfo {
         FORMATS.iter().find(|facts| facts.format == self).expect("every format has an entry in FORMATS")
     }
 
     /// Returns the name used in job files and stored documents.
     pub fn name(self) -> &'static str {
-        self.facts().name
+        self.info().name
     }
 
     /// Returns the display name.
     pub fn title(self) -> &'static str {
-        self.facts().title
+        self.info().title
     }
 
     /// Looks up a format by name or file extension.
-    pub fn named(word: &str) -> Option<Format> {
-        let is = |facts: &&Facts| facts.name == word || facts.endings.contains(&word);
+    pub fn from_name(word: &str) -> Option<TableFormat> {
+        let is = |facts: &&FormatInfo| facts.name == word || facts.extensions.contains(&word);
         FORMATS.iter().find(is).map(|facts| facts.format)
     }
 
     /// Infers the format from a file name's extension, which a compression extension may follow.
-    pub fn of_file(name: &str) -> Option<Format> {
+    pub fn from_file_name(name: &str) -> Option<TableFormat> {
         let name = name.to_ascii_lowercase();
-        let unpacked = PACKED.iter().find_map(|packed| name.strip_suffix(packed));
-        let (_, ending) = unpacked.unwrap_or(&name).rsplit_once('.')?;
-        let found = FORMATS.iter().find(|facts| facts.endings.contains(&ending))?;
-        (unpacked.is_none() || found.packs).then_some(found.format)
+        let uncompressed = COMPRESSION_EXTENSIONS.iter().find_map(|packed| name.strip_suffix(packed));
+        let (_, extension) = uncompressed.unwrap_or(&name).rsplit_once('.')?;
+        let found = FORMATS.iter().find(|facts| facts.extensions.contains(&extension))?;
+        (uncompressed.is_none() || found.compressible).then_some(found.format)
     }
 }
 
@@ -95,13 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_and_endings_are_those_of_one_format() {
-        for format in Format::all() {
-            assert_eq!(Format::named(format.name()), Some(format));
+    fn names_and_extensions_identify_one_format() {
+        for format in TableFormat::all() {
+            assert_eq!(TableFormat::from_name(format.name()), Some(format));
             assert_eq!(serde_json::to_value(format).ok(), Some(format.name().into()));
-            for ending in format.facts().endings {
+            for ending in format.info().extensions {
                 assert_eq!(
-                    (Format::named(ending), Format::of_file(&format!("a.{ending}"))),
+                    (TableFormat::from_name(ending), TableFormat::from_file_name(&format!("a.{ending}"))),
                     (Some(format), Some(format)),
                     "{ending}"
                 );
@@ -110,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn packed_files_end_twice() {
-        let of = Format::of_file;
+    fn format_is_inferred_through_compression_extension() {
+        let of = TableFormat::from_file_name;
         assert_eq!(
             [of("a/b.JSON.gz"), of("x.csv.zst"), of("x.parquet.gz"), of("x.gz"), of("x")],
-            [Some(Format::Json), Some(Format::Csv), None, None, None]
+            [Some(TableFormat::Json), Some(TableFormat::Csv), None, None, None]
         );
     }
 }

@@ -6,14 +6,14 @@
 pub mod checks;
 pub mod csv;
 mod details;
+mod duration;
 mod evaluate;
 pub mod features;
 pub mod file;
 mod format;
 pub mod history;
-mod length;
 mod monitor;
-pub mod reading;
+pub mod read_rules;
 pub mod reference;
 mod scoring;
 mod split;
@@ -28,16 +28,20 @@ use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::target_transform::TargetTransform;
 
 pub use csv::{CsvOptions, DateOrder};
-pub use details::{Details, Explain, MOST_CONTRIBUTIONS, MOST_ENTRIES, Refusal, not_of_trees};
-pub use evaluate::{Baseline, Confidence, Contest, Evaluate, Explanation, FOLDS, Fairness, Limit};
-pub use format::Format;
-pub use monitor::{Bound, Monitor, WITHOUT_LABELS};
+pub use details::{
+    ContributionOutput, MAX_CONTRIBUTIONS, MAX_LIST_ENTRIES, PredictionDetailError, PredictionDetails, requires_tree_model,
+};
+pub use evaluate::{
+    BaselineModel, ConfidenceSpec, EvaluateSpec, ExplanationSpec, FOLDS, FairnessSpec, MetricThreshold, PromotionRule,
+};
+pub use format::TableFormat;
+pub use monitor::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
-pub use split::{GroupFolds, Split, Strata};
-pub use time_split::{Bounds, Since, TimeSplit, written as written_time};
-pub use tune::{MOST_TRIALS, Tune};
+pub use split::{GroupFolds, SplitSpec, Stratification};
+pub use time_split::{PeriodStart, TimeSplit, TimeSplitBounds, format_time};
+pub use tune::{MAX_TRIALS, TuneSpec};
 
-use reading::Rules;
+use read_rules::ReadRules;
 
 /// A complete job specification. Parameters are already substituted in paths. SQL still contains `$name` placeholders,
 /// which are bound during planning.
@@ -53,7 +57,7 @@ pub struct Job {
     pub seed: u64,
     /// Job parameters by name. Types are inferred from the values. `$now` is added when the job is accepted.
     #[serde(default)]
-    pub params: BTreeMap<String, Param>,
+    pub params: BTreeMap<String, JobParam>,
     /// An existing model (`name@version`, `name@alias`, `name@latest` or a job ID) to use instead of fitting features
     /// and training. Tables, `prepare` and columns come from the model's record. Those given in this job override them
     /// by name.
@@ -61,45 +65,45 @@ pub struct Job {
     pub model: Option<String>,
     /// Tables available to SQL, in the order of the job file.
     #[serde(default)]
-    pub tables: Vec<Table>,
+    pub tables: Vec<TableSpec>,
     /// SQL query that produces the prepared rows. Defaults to all rows of the last table.
     #[serde(default)]
     pub prepare: Option<String>,
     /// Roles of prepared columns.
     #[serde(default)]
-    pub columns: Roles,
+    pub columns: ColumnRoles,
     /// Data quality checks on the prepared rows and on tables.
     #[serde(default)]
-    pub checks: Vec<Check>,
+    pub checks: Vec<CheckSpec>,
     /// Assignment of rows to the train, validation and test splits. If `None`, all rows are training rows.
     #[serde(default)]
-    pub split: Option<Split>,
+    pub split: Option<SplitSpec>,
     /// Feature steps, in order.
     #[serde(default)]
     pub features: Vec<FeatureStep>,
     /// The learner and its parameters, or `None` for a job that only checks or transforms data. In a hyperparameter
     /// search this is the first candidate, and in a model's record it is the winner.
     #[serde(default)]
-    pub train: Option<Train>,
+    pub train: Option<TrainSpec>,
     /// Hyperparameter search and model selection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tune: Option<Box<Tune>>,
+    pub tune: Option<Box<TuneSpec>>,
     /// Evaluation metrics and their thresholds.
     #[serde(default)]
-    pub evaluate: Evaluate,
+    pub evaluate: EvaluateSpec,
     /// Drift monitoring in production. A job that has `monitor` and `model` but no `predict` runs one monitoring pass
     /// over its rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub monitor: Option<Box<Monitor>>,
+    pub monitor: Option<Box<MonitorSpec>>,
     /// Registry name and alias of the model. If `None`, the model is stored under the job ID.
     #[serde(default)]
-    pub publish: Option<Publish>,
+    pub publish: Option<PublishSpec>,
     /// Batch prediction, which runs after all other phases have succeeded.
     #[serde(default)]
     pub predict: Option<PredictSection>,
     /// Output directories for intermediate results.
     #[serde(default)]
-    pub write: Write,
+    pub write: WriteSpec,
     /// Rows per canonical shard. This undocumented setting is part of the data fingerprint.
     #[serde(default)]
     pub shard_rows: Option<u32>,
@@ -110,7 +114,7 @@ pub struct Job {
 
 /// A feature step and its ID. Serialized as `{"id": …, "kind": {NAME: ARGUMENTS}}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "StepForm", into = "StepForm")]
+#[serde(try_from = "SerializedStep", into = "SerializedStep")]
 pub struct FeatureStep {
     /// ID that is unique within the job. Defaults to the step name, then `name_2` and so on.
     pub id: String,
@@ -122,21 +126,21 @@ pub struct FeatureStep {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StepForm {
+struct SerializedStep {
     id: String,
     kind: BTreeMap<String, Value>,
 }
 
-impl From<FeatureStep> for StepForm {
+impl From<FeatureStep> for SerializedStep {
     fn from(step: FeatureStep) -> Self {
         Self { id: step.id, kind: BTreeMap::from([(step.name, step.args)]) }
     }
 }
 
-impl TryFrom<StepForm> for FeatureStep {
+impl TryFrom<SerializedStep> for FeatureStep {
     type Error = String;
 
-    fn try_from(form: StepForm) -> Result<Self, String> {
+    fn try_from(form: SerializedStep) -> Result<Self, String> {
         let mut kinds = form.kind.into_iter();
         match (kinds.next(), kinds.next()) {
             (Some((name, args)), None) => Ok(Self { id: form.id, name, args }),
@@ -148,7 +152,7 @@ impl TryFrom<StepForm> for FeatureStep {
 /// The value of a job parameter, with the type inferred from the job file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Param {
+pub enum JobParam {
     /// A boolean.
     Bool(bool),
     /// An integer.
@@ -166,7 +170,7 @@ pub enum Param {
 /// A named input table: either files or a SQL view over previously declared tables.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Table {
+pub struct TableSpec {
     /// Name in SQL.
     pub name: String,
     /// File, directory or glob pattern, as an absolute path or URL. The client resolves paths that are relative to the
@@ -179,7 +183,7 @@ pub struct Table {
     pub sql: Option<String>,
     /// File format. Inferred from the file extension if `None`.
     #[serde(default)]
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// Options for CSV.
     #[serde(default)]
     pub csv: CsvOptions,
@@ -200,17 +204,17 @@ pub struct Table {
     #[serde(skip)]
     pub removed: Vec<String>,
     /// Version of the rules for reading the files. A job file cannot set it.
-    #[serde(default = "Rules::first", skip_serializing_if = "Rules::is_first")]
-    pub rules: Rules,
+    #[serde(default = "ReadRules::first", skip_serializing_if = "ReadRules::is_first")]
+    pub rules: ReadRules,
     /// Column types that were inferred when the model was trained. A CSV column is read as this type if its values
     /// allow it. A job file cannot set them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
 }
 
-impl Table {
+impl TableSpec {
     /// Creates a table that reads the files at `path`.
-    pub fn at(name: impl Into<String>, path: impl Into<String>) -> Self {
+    pub fn from_path(name: impl Into<String>, path: impl Into<String>) -> Self {
         Self { name: name.into(), path: path.into(), ..Self::default() }
     }
 
@@ -224,11 +228,11 @@ impl Table {
     /// If `other` gives only a path, the format and options of this table are retained. Otherwise `other` replaces it.
     /// When both tables read files, the read rules and inferred types are always retained.
     #[must_use]
-    pub fn replaced_by(&self, other: &Table) -> Table {
-        let path_alone = *other == Table { rules: other.rules, ..Table::at(&other.name, &other.path) };
+    pub fn replaced_by(&self, other: &TableSpec) -> TableSpec {
+        let only_path_given = *other == TableSpec { rules: other.rules, ..TableSpec::from_path(&other.name, &other.path) };
         match (&self.sql, &other.sql) {
-            (None, None) if path_alone => Table { path: other.path.clone(), ..self.clone() },
-            (None, None) => Table { rules: self.rules, types: self.types.clone(), ..other.clone() },
+            (None, None) if only_path_given => TableSpec { path: other.path.clone(), ..self.clone() },
+            (None, None) => TableSpec { rules: self.rules, types: self.types.clone(), ..other.clone() },
             _ => other.clone(),
         }
     }
@@ -237,7 +241,7 @@ impl Table {
 /// Roles of prepared columns. A role column is never a feature.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Roles {
+pub struct ColumnRoles {
     /// The label column.
     pub target: Option<String>,
     /// The function that a regression applies to the target before training, and inverts in every prediction.
@@ -266,12 +270,12 @@ pub struct Roles {
 /// A data quality check, as configured in a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Check {
+pub struct CheckSpec {
     /// Name shown in the report. The parser supplies a default.
     pub name: String,
     /// Effect of a failure on the job.
     #[serde(default)]
-    pub severity: Severity,
+    pub severity: CheckSeverity,
     /// Row-wise SQL predicate that selects the rows to check.
     #[serde(default, rename = "where")]
     pub filter: Option<String>,
@@ -279,13 +283,13 @@ pub struct Check {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     /// The kind of check and its arguments.
-    pub rule: Rule,
+    pub rule: CheckRule,
 }
 
 /// The effect of a failed check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Severity {
+pub enum CheckSeverity {
     /// The job fails.
     #[default]
     Fail,
@@ -296,20 +300,20 @@ pub enum Severity {
 /// The kind and arguments of a check. Serialized as `{KIND: ARGUMENTS}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>", into = "BTreeMap<String, Value>")]
-pub struct Rule {
+pub struct CheckRule {
     /// Name of an entry in [`checks::KINDS`].
     pub kind: String,
     /// Arguments, which are deserialized into the check's argument type.
     pub args: Value,
 }
 
-impl From<Rule> for BTreeMap<String, Value> {
-    fn from(rule: Rule) -> Self {
+impl From<CheckRule> for BTreeMap<String, Value> {
+    fn from(rule: CheckRule) -> Self {
         Self::from([(rule.kind, rule.args)])
     }
 }
 
-impl TryFrom<BTreeMap<String, Value>> for Rule {
+impl TryFrom<BTreeMap<String, Value>> for CheckRule {
     type Error = &'static str;
 
     fn try_from(form: BTreeMap<String, Value>) -> Result<Self, Self::Error> {
@@ -324,7 +328,7 @@ impl TryFrom<BTreeMap<String, Value>> for Rule {
 /// The `train` section: a learner and its hyperparameters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Train {
+pub struct TrainSpec {
     /// Name in the registry of algorithms.
     pub algorithm: String,
     /// Hyperparameters, which the algorithm validates.
@@ -335,7 +339,7 @@ pub struct Train {
 /// The `publish` section, which registers and exports the model.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Publish {
+pub struct PublishSpec {
     /// Registered model name. Defaults to the job name.
     pub model: Option<String>,
     /// Alias that points to the new version.
@@ -374,7 +378,7 @@ pub struct PredictSection {
     pub from: Option<String>,
     /// Tables that replace those of the same name.
     #[serde(default)]
-    pub tables: Vec<Table>,
+    pub tables: Vec<TableSpec>,
     /// Row-wise SQL predicate that selects the rows to score.
     #[serde(default, rename = "where")]
     pub filter: Option<String>,
@@ -384,20 +388,20 @@ pub struct PredictSection {
     /// Output directory, either local or in an object store.
     pub to: String,
     /// Handling of rows that already exist in the output directory.
-    #[serde(default, skip_serializing_if = "Mode::is_default")]
-    pub mode: Mode,
+    #[serde(default, skip_serializing_if = "WriteMode::is_default")]
+    pub mode: WriteMode,
     /// Format of a newly created output directory. Defaults to Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// Additional outputs, such as feature contributions.
     #[serde(default)]
-    pub details: Details,
+    pub details: PredictionDetails,
 }
 
 /// Specifies what happens to existing rows in an output directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
+pub enum WriteMode {
     /// No mode was given. Existing rows are replaced if the same job wrote all of them. Otherwise the job is rejected.
     #[default]
     ReplaceOwn,
@@ -408,9 +412,9 @@ pub enum Mode {
     Append,
 }
 
-impl Mode {
+impl WriteMode {
     /// The modes that a job file can name.
-    pub const ALL: [(&'static str, Mode); 2] = [("overwrite", Mode::Overwrite), ("append", Mode::Append)];
+    pub const ALL: [(&'static str, WriteMode); 2] = [("overwrite", WriteMode::Overwrite), ("append", WriteMode::Append)];
 
     /// Returns whether this is the default, which documents omit.
     pub fn is_default(&self) -> bool {
@@ -422,17 +426,17 @@ impl Mode {
 /// order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Write {
+pub struct WriteSpec {
     /// Output directory for the prepared rows.
     pub prepared: Option<String>,
     /// Output directory for the feature matrix, including the key and other role columns.
     pub features: Option<String>,
     /// Handling of rows that already exist in the output directories.
-    #[serde(skip_serializing_if = "Mode::is_default")]
-    pub mode: Mode,
+    #[serde(skip_serializing_if = "WriteMode::is_default")]
+    pub mode: WriteMode,
     /// Format of newly created output directories. Defaults to Parquet files.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
 }
 
 impl Job {
@@ -446,17 +450,17 @@ impl Job {
             model: None,
             tables: Vec::new(),
             prepare: None,
-            columns: Roles::default(),
+            columns: ColumnRoles::default(),
             checks: Vec::new(),
             split: None,
             features: Vec::new(),
             train: None,
             tune: None,
-            evaluate: Evaluate::default(),
+            evaluate: EvaluateSpec::default(),
             monitor: None,
             publish: None,
             predict: None,
-            write: Write::default(),
+            write: WriteSpec::default(),
             shard_rows: None,
             scoring: None,
         }
@@ -465,7 +469,9 @@ impl Job {
     /// Returns the number of cross-validation folds, if any.
     pub fn folds(&self) -> Option<u32> {
         match &self.split {
-            Some(Split::Random { folds, .. } | Split::Column { folds, .. } | Split::Time(TimeSplit { folds, .. })) => *folds,
+            Some(
+                SplitSpec::Random { folds, .. } | SplitSpec::Column { folds, .. } | SplitSpec::Time(TimeSplit { folds, .. }),
+            ) => *folds,
             _ => None,
         }
     }
@@ -510,7 +516,7 @@ impl ErrorKind {
 
 impl JobError {
     /// Converts a learner's error about its parameters or the data.
-    pub fn of_learner(error: sheaf_learn::algorithm::LearnError) -> Self {
+    pub fn from_learn_error(error: sheaf_learn::algorithm::LearnError) -> Self {
         use sheaf_learn::algorithm::LearnError;
         match error {
             LearnError::Param { name, message, hint } => Self { hint, ..Self::at(format!("train.{name}"), message) },
@@ -525,7 +531,7 @@ impl JobError {
 
     /// Sets the error's category.
     #[must_use]
-    pub fn of_kind(self, kind: ErrorKind) -> Self {
+    pub fn with_kind(self, kind: ErrorKind) -> Self {
         Self { kind, ..self }
     }
 
@@ -543,31 +549,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_of_the_whole_job_names_no_place() {
+    fn job_level_error_has_no_path_prefix() {
         assert_eq!(JobError::at("", "wrong").to_string(), "wrong");
         assert_eq!(JobError::at("a", "wrong").hint("mend it").to_string(), "a: wrong\n  hint: mend it");
         assert_eq!(serde_json::to_string(&JobError::at("a", "b")).unwrap(), r#"{"path":"a","message":"b","hint":null}"#);
     }
 
     #[test]
-    fn documents_from_before_views_and_predictions_still_read() {
+    fn old_job_json_without_views_or_predict_deserializes() {
         let old = r#"{"version": 1, "name": "old", "tables": [{"name": "rows", "path": "/data", "format": "csv",
             "csv": {"delimiter": ";", "header": true, "null": null}, "schema": {}}], "prepare": null, "publish": null}"#;
         let job: Job = serde_json::from_str(old).unwrap();
         assert_eq!(job.tables[0].sql, None);
-        assert_eq!((job.model, job.predict, job.write), (None, None, Write::default()));
+        assert_eq!((job.model, job.predict, job.write), (None, None, WriteSpec::default()));
     }
 
     #[test]
-    fn a_path_alone_keeps_how_files_are_written() {
+    fn path_only_override_retains_format_options() {
         let csv = CsvOptions { delimiter: Some(';'), ..CsvOptions::default() };
-        let table = Table { csv: csv.clone(), format: Some(Format::Csv), ..Table::at("rows", "/old") };
-        let replaced = table.replaced_by(&Table::at("rows", "/new"));
+        let table = TableSpec { csv: csv.clone(), format: Some(TableFormat::Csv), ..TableSpec::from_path("rows", "/old") };
+        let replaced = table.replaced_by(&TableSpec::from_path("rows", "/new"));
         assert_eq!((replaced.path.as_str(), &replaced.csv), ("/new", &csv));
-        let whole = Table { format: Some(Format::Parquet), ..Table::at("rows", "/new") };
-        assert_eq!(table.replaced_by(&whole), whole);
-        let view = Table::view("rows", "SELECT 1");
+        let full_override = TableSpec { format: Some(TableFormat::Parquet), ..TableSpec::from_path("rows", "/new") };
+        assert_eq!(table.replaced_by(&full_override), full_override);
+        let view = TableSpec::view("rows", "SELECT 1");
         assert_eq!(table.replaced_by(&view), view);
-        assert_eq!(view.replaced_by(&Table::at("rows", "/new")), Table::at("rows", "/new"));
+        assert_eq!(view.replaced_by(&TableSpec::from_path("rows", "/new")), TableSpec::from_path("rows", "/new"));
     }
 }

@@ -5,23 +5,23 @@
 use serde::{Deserialize, Serialize};
 use sheaf_learn::metrics::fairness;
 
-use crate::{Evaluate, Fairness, Limit};
+use crate::{EvaluateSpec, FairnessSpec, MetricThreshold};
 
 /// Fairness metrics that do not require labels.
-pub const WITHOUT_LABELS: [&str; 2] = ["disparate_impact", "statistical_parity"];
+pub const LABEL_FREE_FAIRNESS_METRICS: [&str; 2] = ["disparate_impact", "statistical_parity"];
 
 /// The `monitor` section.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Monitor {
+pub struct MonitorSpec {
     /// Thresholds on the model's input columns.
-    pub drift: Vec<Bound>,
+    pub drift: Vec<MonitorThreshold>,
     /// Thresholds on the model's output columns.
-    pub prediction: Vec<Bound>,
+    pub prediction: Vec<MonitorThreshold>,
     /// Thresholds on fairness metrics between groups.
-    pub fairness: Vec<Bound>,
+    pub fairness: Vec<MonitorThreshold>,
     /// Thresholds on model metrics over labeled rows. If a threshold lists columns, it applies to each of their values.
-    pub quality: Vec<Bound>,
+    pub quality: Vec<MonitorThreshold>,
     /// Columns by whose values the metrics are broken down.
     pub slices: Vec<String>,
     /// The class that is the favorable outcome. Defaults to the positive class.
@@ -38,7 +38,7 @@ pub struct Monitor {
 /// Bounds on one monitoring metric for a set of columns.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Bound {
+pub struct MonitorThreshold {
     /// Name of the metric.
     pub metric: String,
     /// Smallest allowed value.
@@ -51,7 +51,7 @@ pub struct Bound {
     pub except: Vec<String>,
 }
 
-impl Bound {
+impl MonitorThreshold {
     /// Returns whether the threshold applies to a column.
     pub fn covers(&self, column: &String) -> bool {
         (self.columns.is_empty() || self.columns.contains(column)) && !self.except.contains(column)
@@ -63,38 +63,43 @@ impl Bound {
     }
 }
 
-impl Monitor {
+impl MonitorSpec {
     /// Returns these settings, with unset keys taken from `fallback`.
     #[must_use]
-    pub fn over(self, below: Monitor) -> Monitor {
-        fn or<T>(own: Vec<T>, below: Vec<T>) -> Vec<T> {
-            if own.is_empty() { below } else { own }
+    pub fn with_fallback(self, fallback: MonitorSpec) -> MonitorSpec {
+        fn or<T>(own: Vec<T>, fallback: Vec<T>) -> Vec<T> {
+            if own.is_empty() { fallback } else { own }
         }
-        Monitor {
-            drift: or(self.drift, below.drift),
-            prediction: or(self.prediction, below.prediction),
-            fairness: or(self.fairness, below.fairness),
-            quality: or(self.quality, below.quality),
-            slices: or(self.slices, below.slices),
-            favorable: self.favorable.or(below.favorable),
-            labels: self.labels.or(below.labels),
-            min_rows: self.min_rows.or(below.min_rows),
-            false_alarms: self.false_alarms.or(below.false_alarms),
+        MonitorSpec {
+            drift: or(self.drift, fallback.drift),
+            prediction: or(self.prediction, fallback.prediction),
+            fairness: or(self.fairness, fallback.fairness),
+            quality: or(self.quality, fallback.quality),
+            slices: or(self.slices, fallback.slices),
+            favorable: self.favorable.or(fallback.favorable),
+            labels: self.labels.or(fallback.labels),
+            min_rows: self.min_rows.or(fallback.min_rows),
+            false_alarms: self.false_alarms.or(fallback.false_alarms),
         }
     }
 
     /// Adds the default thresholds if there are none at all.
     #[must_use]
-    pub fn or_usual(self) -> Monitor {
+    pub fn with_default_thresholds(self) -> MonitorSpec {
         if [&self.drift, &self.prediction, &self.fairness, &self.quality].iter().any(|bounds| !bounds.is_empty()) {
             return self;
         }
-        let at_most = |metric: &str, max| Bound { metric: metric.to_owned(), max: Some(max), ..Bound::default() };
-        Monitor { drift: vec![at_most("psi", 0.2), at_most("null_shift", 0.1)], prediction: vec![at_most("psi", 0.2)], ..self }
+        let at_most =
+            |metric: &str, max| MonitorThreshold { metric: metric.to_owned(), max: Some(max), ..MonitorThreshold::default() };
+        MonitorSpec {
+            drift: vec![at_most("psi", 0.2), at_most("null_shift", 0.1)],
+            prediction: vec![at_most("psi", 0.2)],
+            ..self
+        }
     }
 
     /// Returns `min_rows`, which defaults to 100.
-    pub fn least_rows(&self) -> u64 {
+    pub fn effective_min_rows(&self) -> u64 {
         self.min_rows.unwrap_or(100)
     }
 
@@ -105,29 +110,35 @@ impl Monitor {
 
     /// Returns the distinct slice and fairness columns.
     pub fn groups(&self) -> Vec<String> {
-        crate::evaluate::once_each(self.slices.iter().chain(self.fairness.iter().flat_map(|bound| &bound.columns)).cloned())
+        crate::evaluate::unique_in_order(self.slices.iter().chain(self.fairness.iter().flat_map(|bound| &bound.columns)).cloned())
     }
 
     /// Extends evaluation settings with the slices and thresholds that require labels.
-    pub fn with_labels(&self, mut evaluate: Evaluate) -> Evaluate {
+    pub fn with_labels(&self, mut evaluate: EvaluateSpec) -> EvaluateSpec {
         evaluate.slices.extend(self.slices.iter().map(|column| vec![column.clone()]));
-        for bound in
-            self.quality.iter().chain(self.fairness.iter().filter(|bound| !WITHOUT_LABELS.contains(&bound.metric.as_str())))
+        for bound in self
+            .quality
+            .iter()
+            .chain(self.fairness.iter().filter(|bound| !LABEL_FREE_FAIRNESS_METRICS.contains(&bound.metric.as_str())))
         {
-            let whole = Limit {
+            let overall = MetricThreshold {
                 segment: "test".into(),
                 metric: bound.metric.clone(),
                 min: bound.min,
                 max: bound.max,
-                ..Limit::default()
+                ..MetricThreshold::default()
             };
             let slices = bound.columns.iter().map(|column| vec![column.clone()]);
-            if fairness::called(&bound.metric).is_some() {
+            if fairness::find_fairness_metric(&bound.metric).is_some() {
                 let favorable = self.favorable.clone().unwrap_or_else(|| true.to_string());
-                evaluate.fairness.get_or_insert(Fairness { columns: Vec::new(), favorable }).columns.extend(slices.clone());
+                evaluate.fairness.get_or_insert(FairnessSpec { columns: Vec::new(), favorable }).columns.extend(slices.clone());
             }
-            evaluate.limits.extend(slices.map(|slice| Limit { slice, min_rows: Some(self.least_rows()), ..whole.clone() }));
-            evaluate.limits.extend(bound.columns.is_empty().then_some(whole));
+            evaluate.limits.extend(slices.map(|slice| MetricThreshold {
+                slice,
+                min_rows: Some(self.effective_min_rows()),
+                ..overall.clone()
+            }));
+            evaluate.limits.extend(bound.columns.is_empty().then_some(overall));
         }
         evaluate
     }

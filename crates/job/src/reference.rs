@@ -6,60 +6,65 @@
 use std::fmt::Write as _;
 
 use sheaf_learn::metrics;
-use sheaf_learn::parameter::Param;
-use sheaf_learn::registry::{self, Entry};
-use sheaf_learn::task::{TASKS, Task};
+use sheaf_learn::parameter::ParameterSpec;
+use sheaf_learn::registry::{self, RegistryEntry};
+use sheaf_learn::task::{PredictionTask, TASKS};
 
-pub use crate::checks::{KINDS, Kind, called as check_called};
-pub use crate::features::{STEPS, Step, Takes};
-pub use crate::file::step_called;
+pub use crate::checks::{CheckDefinition, KINDS, find_check};
+pub use crate::features::{STEPS, StepDefinition, StepSyntax};
+pub use crate::file::find_step;
 
 /// Returns a parameter's name, valid values, default, description and aliases as display strings.
-pub fn in_words(param: &Param) -> [String; 5] {
+pub fn describe_param(param: &ParameterSpec) -> [String; 5] {
     let name = |name: &&str| (*name).to_owned();
-    let same: Vec<String> = param.same.iter().map(name).collect();
-    [param.name.into(), param.range.expected(), param.unsaid.words().into(), param.doc.into(), same.join(", ")]
+    let aliases: Vec<String> = param.aliases.iter().map(name).collect();
+    [param.name.into(), param.range.describe(), param.default.describe().into(), param.doc.into(), aliases.join(", ")]
 }
 
 /// Returns the metrics of a task, grouped by description. Each group has its names, its description, and whether it is
 /// reported by default.
-pub fn metrics_of(task: Task) -> Vec<(Vec<&'static str>, &'static str, bool)> {
+pub fn metrics_of(task: PredictionTask) -> Vec<(Vec<&'static str>, &'static str, bool)> {
     let mut all: Vec<(Vec<&str>, &str, bool)> = Vec::new();
-    for metric in metrics::of(task) {
-        let usual = metric.usual.contains(&task);
+    for metric in metrics::metrics_for_task(task) {
+        let is_default = metric.default_for.contains(&task);
         match all.last_mut().filter(|(_, doc, _)| *doc == metric.doc) {
-            Some((names, _, is_usual)) => {
+            Some((names, _, group_is_default)) => {
                 names.push(metric.name);
-                *is_usual |= usual;
+                *group_is_default |= is_default;
             }
-            None => all.push((vec![metric.name], metric.doc, usual)),
+            None => all.push((vec![metric.name], metric.doc, is_default)),
         }
     }
     all
 }
 
 /// Returns a one-line description of the features that a learner supports.
-pub fn takes(entry: &Entry) -> String {
-    let text = if entry.takes_text { "numeric, string and categorical columns are supported natively" } else { "numeric columns only (encode strings with `one_hot` or `hash`)" };
-    let missing = if entry.takes_missing { "missing values are supported" } else { "missing values are not supported (use `impute`)" };
+pub fn describe_supported_features(entry: &RegistryEntry) -> String {
+    let text = if entry.accepts_categories {
+        "numeric, string and categorical columns are supported natively"
+    } else {
+        "numeric columns only (encode strings with `one_hot` or `hash`)"
+    };
+    let missing =
+        if entry.accepts_missing { "missing values are supported" } else { "missing values are not supported (use `impute`)" };
     format!("{text}; {missing}")
 }
 
 /// Formats names as a comma-separated list of Markdown code spans.
-fn code<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
+fn code_list<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     names.into_iter().map(|name| format!("`{}`", name.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
-fn parameters(page: &mut String, rows: &[Param]) {
+fn write_parameter_table(page: &mut String, rows: &[ParameterSpec]) {
     let _ = writeln!(page, "\n| name | value | default | description | aliases |\n|---|---|---|---|---|");
     for param in rows {
-        let [name, value, unsaid, doc, _] = in_words(param);
-        let _ = writeln!(page, "| `{name}` | {value} | {unsaid} | {doc} | {} |", code(param.same));
+        let [name, value, default, doc, _] = describe_param(param);
+        let _ = writeln!(page, "| `{name}` | {value} | {default} | {doc} | {} |", code_list(param.aliases));
     }
 }
 
 /// Generates the Markdown reference page.
-pub fn page() -> String {
+pub fn markdown_page() -> String {
     let mut page = String::from(
         "# Reference
 
@@ -77,33 +82,33 @@ If another tool's parameter has no exact equivalent, the error message explains 
         let _ = writeln!(page, "| [`{0}`](#{0}) | {1} | {2} |", entry.name, tasks(entry), entry.summary);
     }
     for entry in registry::learners() {
-        let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, takes(entry));
-        let _ = writeln!(page, "Aliases: {}.", code(entry.same));
-        parameters(&mut page, entry.params);
+        let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, describe_supported_features(entry));
+        let _ = writeln!(page, "Aliases: {}.", code_list(entry.aliases));
+        write_parameter_table(&mut page, entry.params);
     }
-    tasks_and_kinds(&mut page);
+    write_tasks_and_model_kinds(&mut page);
     page.push_str("\n## Steps\n");
     for step in STEPS {
-        let _ = writeln!(page, "\n### `{}`\n\n{}.", step.name, capital(step.doc));
-        match step.takes {
-            Takes::Expressions => page.push_str("\n`sql: {new: expression}`\n"),
-            Takes::Names => page.push_str("\n`rename: {old: new}`\n"),
-            Takes::Keys(rows, _) => parameters(&mut page, rows),
+        let _ = writeln!(page, "\n### `{}`\n\n{}.", step.name, capitalize(step.doc));
+        match step.syntax {
+            StepSyntax::Expressions => page.push_str("\n`sql: {new: expression}`\n"),
+            StepSyntax::Renames => page.push_str("\n`rename: {old: new}`\n"),
+            StepSyntax::Keys(rows, _) => write_parameter_table(&mut page, rows),
         }
     }
     page.push_str("\n## Checks\n");
     for kind in KINDS {
         let _ = writeln!(page, "\n### `{}`\n\nPasses if {}.", kind.name, kind.doc);
-        parameters(&mut page, kind.keys);
+        write_parameter_table(&mut page, kind.keys);
     }
     page.push_str("\n## Metrics\n\nMetrics in bold are reported by default.\n");
     for facts in TASKS {
         let _ =
-            writeln!(page, "\n### {}\n\nTarget: {}. Predictions: {}.\n", capital(facts.name), facts.target, facts.predictions);
+            writeln!(page, "\n### {}\n\nTarget: {}. Predictions: {}.\n", capitalize(facts.name), facts.target, facts.predictions);
         let _ = writeln!(page, "| metric | description |\n|---|---|");
-        let usual = metrics::usual(facts.task);
+        let defaults = metrics::default_metric_names(facts.task);
         for (names, doc, _) in metrics_of(facts.task) {
-            let name = |name: &str| if usual.contains(&name) { format!("**`{name}`**") } else { format!("`{name}`") };
+            let name = |name: &str| if defaults.contains(&name) { format!("**`{name}`**") } else { format!("`{name}`") };
             let names: Vec<String> = names.into_iter().map(name).collect();
             let _ = writeln!(page, "| {} | {doc} |", names.join(", "));
         }
@@ -111,10 +116,10 @@ If another tool's parameter has no exact equivalent, the error message explains 
     page
 }
 
-fn tasks_and_kinds(page: &mut String) {
+fn write_tasks_and_model_kinds(page: &mut String) {
     page.push_str("\n## Tasks\n\n| task | target | predictions | algorithms |\n|---|---|---|---|\n");
     for facts in TASKS {
-        let learners = code(registry::learners().filter(|entry| entry.tasks.contains(&facts.task)).map(|entry| entry.name));
+        let learners = code_list(registry::learners().filter(|entry| entry.tasks.contains(&facts.task)).map(|entry| entry.name));
         let _ = writeln!(page, "| `{}` | {} | {} | {learners} |", facts.name, facts.target, facts.predictions);
     }
     page.push_str("\n## Kinds of model\n\n| kind | description |\n|---|---|\n");
@@ -124,11 +129,11 @@ fn tasks_and_kinds(page: &mut String) {
 }
 
 /// Returns the names of a learner's tasks, separated by commas.
-pub fn tasks(entry: &Entry) -> String {
+pub fn tasks(entry: &RegistryEntry) -> String {
     entry.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", ")
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut characters = text.chars();
     characters.next().map(|first| first.to_uppercase().chain(characters).collect()).unwrap_or_default()
 }

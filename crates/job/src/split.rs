@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Bounds, Job, Roles, TimeSplit};
+use crate::{ColumnRoles, Job, TimeSplit, TimeSplitBounds};
 
 /// The cross-validation fold of each group, sorted by the group's canonical string. All nulls form one group.
 pub type GroupFolds = Vec<(Option<String>, u32)>;
@@ -10,7 +10,7 @@ pub type GroupFolds = Vec<(Option<String>, u32)>;
 /// The method for assigning rows to the train, validation and test splits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "by", deny_unknown_fields)]
-pub enum Split {
+pub enum SplitSpec {
     /// Assigns rows by a salted hash of the row ID. The sizes are fractions of all rows.
     Random {
         /// Fraction for test, 0 ≤ f < 1.
@@ -27,7 +27,7 @@ pub enum Split {
         folds: Option<u32>,
         /// Stratification, which gives every value of a column the same proportions.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        strata: Option<Strata>,
+        strata: Option<Stratification>,
         /// The fold of each group, if there are few groups. Filled in after the rows have been counted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
@@ -60,7 +60,7 @@ pub enum Split {
     Time(TimeSplit),
 }
 
-impl Roles {
+impl ColumnRoles {
     /// Returns the column whose groups stay together, both in the split and in the cross-fitting folds of an encoder.
     pub fn split_group(&self) -> Option<&str> {
         self.query.as_deref().or(self.group.as_deref())
@@ -71,33 +71,36 @@ impl Job {
     /// Returns the column whose groups stay in one fold. Returns `None` for a time-based split, whose folds are
     /// periods.
     pub fn fold_group(&self) -> Option<&str> {
-        self.columns.split_group().filter(|_| !matches!(self.split, Some(Split::Time(_))))
+        self.columns.split_group().filter(|_| !matches!(self.split, Some(SplitSpec::Time(_))))
     }
 }
 
-impl Split {
+impl SplitSpec {
     /// Returns whether the split can have validation rows, as opposed to folds or no validation.
     pub fn has_validation(&self) -> bool {
         match self {
-            Split::Random { validation, .. } => *validation > 0.0,
-            Split::Column { folds, .. } => folds.is_none(),
-            Split::Time(split) => split.validation.is_some(),
+            SplitSpec::Random { validation, .. } => *validation > 0.0,
+            SplitSpec::Column { folds, .. } => folds.is_none(),
+            SplitSpec::Time(split) => split.validation.is_some(),
         }
     }
 
     /// Converts a resolved split so that its validation rows become training rows. The test rows are unchanged.
     #[must_use]
-    pub fn joined(mut self) -> Self {
+    pub fn merge_validation_into_train(mut self) -> Self {
         match &mut self {
-            Split::Random { validation, strata, .. } => {
+            SplitSpec::Random { validation, strata, .. } => {
                 *validation = 0.0;
                 strata.iter_mut().flat_map(|strata| &mut strata.cuts).for_each(|(_, ends)| ends[1] = ends[0]);
             }
-            Split::Column { joined, .. } => *joined = true,
-            Split::Time(split) => {
+            SplitSpec::Column { joined, .. } => *joined = true,
+            SplitSpec::Time(split) => {
                 split.validation = None;
-                split.bounds =
-                    split.bounds.map(|old| Bounds { train: old.validation[1], validation: [old.validation[1]; 2], ..old });
+                split.bounds = split.bounds.map(|old| TimeSplitBounds {
+                    train: old.validation[1],
+                    validation: [old.validation[1]; 2],
+                    ..old
+                });
             }
         }
         self
@@ -107,7 +110,7 @@ impl Split {
 /// The stratification of a random split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Strata {
+pub struct Stratification {
     /// The prepared column to stratify by. Defaults to the target.
     pub column: Option<String>,
     /// For each value of the column, the hash buckets at which the test split, the validation split and every fold but

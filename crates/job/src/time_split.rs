@@ -16,16 +16,16 @@ pub struct TimeSplit {
     /// The prepared time column. Defaults to `columns.time`.
     pub column: Option<String>,
     /// Start of the test period, or `None` for no test rows.
-    pub test: Option<Since>,
+    pub test: Option<PeriodStart>,
     /// Start of the validation period, or `None` for no validation rows.
-    pub validation: Option<Since>,
+    pub validation: Option<PeriodStart>,
     /// Gap in seconds between consecutive splits. Rows in a gap are excluded.
     pub gap: u64,
     /// Number of backtesting folds. Each is a past period as long as the test period, and evaluates a model trained on
     /// the rows before it.
     pub folds: Option<u32>,
     /// The resolved boundaries. Filled in once the rows' timestamps are known.
-    pub bounds: Option<Bounds>,
+    pub bounds: Option<TimeSplitBounds>,
     /// Evenly spaced quantiles of the timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<i64>,
@@ -40,7 +40,7 @@ const PARTS: u32 = 40;
 /// The start of a test or validation period.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Since {
+pub enum PeriodStart {
     /// This many seconds before the end of the period.
     Ago(u64),
     /// The time at which the period contains this fraction of all rows.
@@ -52,7 +52,7 @@ pub enum Since {
 /// The boundaries of a time-based split, in nanoseconds since the Unix epoch. Ends are exclusive. Rows outside all
 /// periods are excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bounds {
+pub struct TimeSplitBounds {
     /// End of the training period.
     pub train: i64,
     /// Start and end of the validation period.
@@ -64,9 +64,9 @@ pub struct Bounds {
 impl TimeSplit {
     /// Returns the probabilities of the timestamp quantiles that [`Self::resolve`] needs: the minimum, the maximum, the
     /// starts of the test and validation periods, and then evenly spaced quantiles.
-    pub fn shares(&self) -> Vec<f64> {
-        let share = |since: &Option<Since>| match since {
-            Some(Since::Share(share)) => *share,
+    pub fn quantile_probabilities(&self) -> Vec<f64> {
+        let share = |since: &Option<PeriodStart>| match since {
+            Some(PeriodStart::Share(share)) => *share,
             _ => 0.0,
         };
         let test = 1.0 - share(&self.test);
@@ -90,37 +90,41 @@ impl TimeSplit {
     ///
     /// # Errors
     /// Fails if a split would have no rows.
-    pub fn settle(&self, times: &[i64]) -> Result<Self, JobError> {
-        let (&[oldest, newest, tested, validated, ref parts @ ..], gap) = (times, ns(self.gap)) else {
+    pub fn resolve(&self, times: &[i64]) -> Result<Self, JobError> {
+        let (&[oldest, newest, test_start, validation_start, ref parts @ ..], gap) = (times, seconds_to_ns(self.gap)) else {
             return Err(JobError::at("split", "the rows have no timestamps"));
         };
         let end = newest.saturating_add(STEP_NS);
-        let begins = |since: &Option<Since>, end: i64, share: i64| match since {
+        let begins = |since: &Option<PeriodStart>, end: i64, share: i64| match since {
             None => end,
-            Some(Since::Ago(seconds)) => end.saturating_sub(ns(*seconds)),
-            Some(Since::Share(_)) => share.min(end),
-            Some(Since::From(at)) => (*at).min(end),
+            Some(PeriodStart::Ago(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
+            Some(PeriodStart::Share(_)) => share.min(end),
+            Some(PeriodStart::From(at)) => (*at).min(end),
         };
-        let test = [begins(&self.test, end, tested), end];
+        let test = [begins(&self.test, end, test_start), end];
         let before_test = if self.test.is_some() { test[0].saturating_sub(gap) } else { end };
-        let validation = [begins(&self.validation, before_test, validated), before_test];
+        let validation = [begins(&self.validation, before_test, validation_start), before_test];
         let train = if self.validation.is_some() { validation[0].saturating_sub(gap) } else { before_test };
-        for (name, is_asked, [from, to]) in
+        for (name, is_requested, [from, to]) in
             [("test", self.test.is_some(), test), ("validation", self.validation.is_some(), validation)]
         {
-            if is_asked && from >= to {
-                return Err(self.empty(&format!("split.{name}"), &format!("no rows are left for {name}"), [oldest, newest]));
+            if is_requested && from >= to {
+                return Err(self.empty_split_error(
+                    &format!("split.{name}"),
+                    &format!("no rows are left for {name}"),
+                    [oldest, newest],
+                ));
             }
         }
         if train <= oldest {
-            return Err(self.empty("split", "no rows are left for training", [oldest, newest]));
+            return Err(self.empty_split_error("split", "no rows are left for training", [oldest, newest]));
         }
-        let settled = Self { bounds: Some(Bounds { train, validation, test }), parts: parts.to_vec(), ..self.clone() };
-        match settled.folds {
-            Some(_) if settled.past(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train <= oldest) => {
-                Err(self.empty("split.folds", "no rows are left for training before the first fold", [oldest, newest]))
-            }
-            _ => Ok(settled),
+        let resolved = Self { bounds: Some(TimeSplitBounds { train, validation, test }), parts: parts.to_vec(), ..self.clone() };
+        match resolved.folds {
+            Some(_) if resolved.backtest_fold(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train <= oldest) => Err(
+                self.empty_split_error("split.folds", "no rows are left for training before the first fold", [oldest, newest]),
+            ),
+            _ => Ok(resolved),
         }
     }
 
@@ -133,30 +137,30 @@ impl TimeSplit {
         bound.saturating_add((unit - bound.rem_euclid(unit)) % unit)
     }
 
-    fn empty(&self, path: &str, message: &str, [oldest, newest]: [i64; 2]) -> JobError {
-        let (from, to) = (written(oldest), written(newest));
+    fn empty_split_error(&self, path: &str, message: &str, [oldest, newest]: [i64; 2]) -> JobError {
+        let (from, to) = (format_time(oldest), format_time(newest));
         JobError::at(path, format!("{message}: the data ranges from {from} to {to}"))
             .hint("use a shorter duration or an earlier date")
     }
 
     /// Returns the split for a backtesting fold, where fold 0 is the oldest. It validates on a past period and trains
     /// on the rows before it. Returns `None` until the split is resolved.
-    pub fn past(&self, fold: u32) -> Option<Self> {
-        let Bounds { train, test, .. } = self.bounds?;
+    pub fn backtest_fold(&self, fold: u32) -> Option<Self> {
+        let TimeSplitBounds { train, test, .. } = self.bounds?;
         let (folds, length) = (i64::from(self.folds?), test[1] - test[0]);
         let from = train.saturating_sub(length.saturating_mul(folds - i64::from(fold)));
         let validation = [from, from.saturating_add(length)];
-        let bounds = Bounds { train: from.saturating_sub(ns(self.gap)), validation, test: [i64::MAX; 2] };
+        let bounds = TimeSplitBounds { train: from.saturating_sub(seconds_to_ns(self.gap)), validation, test: [i64::MAX; 2] };
         Some(Self { folds: None, bounds: Some(bounds), ..self.clone() })
     }
 }
 
-fn ns(seconds: u64) -> i64 {
+fn seconds_to_ns(seconds: u64) -> i64 {
     i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(SECOND_NS)
 }
 
 /// Formats a time for display, to the second. Midnight is shown as a date.
-pub fn written(ns: i64) -> String {
+pub fn format_time(ns: i64) -> String {
     let second = ns.div_euclid(SECOND_NS);
     let time = chrono::DateTime::from_timestamp_nanos(second * SECOND_NS);
     let midnight = second.rem_euclid(86_400) == 0;
@@ -170,15 +174,15 @@ mod tests {
 
     const DAY: i64 = 86_400 * SECOND_NS;
 
-    fn days(split: &TimeSplit, newest: i64) -> Bounds {
-        split.settle(&[0, newest * DAY, newest * DAY / 2, newest * DAY / 4]).unwrap().bounds.unwrap()
+    fn days(split: &TimeSplit, newest: i64) -> TimeSplitBounds {
+        split.resolve(&[0, newest * DAY, newest * DAY / 2, newest * DAY / 4]).unwrap().bounds.unwrap()
     }
 
     #[test]
-    fn stretches_are_counted_back_from_the_newest_row() {
+    fn durations_count_back_from_the_most_recent_row() {
         let split = TimeSplit {
-            test: Some(Since::Ago(10 * 86_400)),
-            validation: Some(Since::Ago(5 * 86_400)),
+            test: Some(PeriodStart::Ago(10 * 86_400)),
+            validation: Some(PeriodStart::Ago(5 * 86_400)),
             gap: 86_400,
             ..Default::default()
         };
@@ -198,41 +202,43 @@ mod tests {
     }
 
     #[test]
-    fn dates_and_shares_say_where_segments_begin() {
-        let split = TimeSplit { test: Some(Since::From(60 * DAY)), ..Default::default() };
+    fn dates_and_fractions_set_period_starts() {
+        let split = TimeSplit { test: Some(PeriodStart::From(60 * DAY)), ..Default::default() };
         let found = days(&split, 100);
         assert_eq!((found.train, found.test[0], found.validation), (60 * DAY, 60 * DAY, [60 * DAY; 2]));
-        let split = TimeSplit { test: Some(Since::Share(0.5)), validation: Some(Since::Share(0.25)), ..Default::default() };
-        assert_eq!(split.shares()[..4], [0.0, 1.0, 0.5, 0.25]);
+        let split =
+            TimeSplit { test: Some(PeriodStart::Share(0.5)), validation: Some(PeriodStart::Share(0.25)), ..Default::default() };
+        assert_eq!(split.quantile_probabilities()[..4], [0.0, 1.0, 0.5, 0.25]);
         let found = days(&split, 100);
         assert_eq!((found.train, found.validation, found.test[0]), (25 * DAY, [25 * DAY, 50 * DAY], 50 * DAY));
     }
 
     #[test]
-    fn folds_lie_one_behind_the_other_before_the_test() {
-        let split = TimeSplit { test: Some(Since::Ago(10 * 86_400)), folds: Some(3), gap: 2 * 86_400, ..Default::default() };
-        let split = split.settle(&[0, 100 * DAY, 0, 0]).unwrap();
-        let folds: Vec<Bounds> = (0..3).map(|fold| split.past(fold).unwrap().bounds.unwrap()).collect();
+    fn folds_are_consecutive_periods_before_the_test_period() {
+        let split =
+            TimeSplit { test: Some(PeriodStart::Ago(10 * 86_400)), folds: Some(3), gap: 2 * 86_400, ..Default::default() };
+        let split = split.resolve(&[0, 100 * DAY, 0, 0]).unwrap();
+        let folds: Vec<TimeSplitBounds> = (0..3).map(|fold| split.backtest_fold(fold).unwrap().bounds.unwrap()).collect();
         assert_eq!(folds[2].validation, [78 * DAY + STEP_NS, 88 * DAY + STEP_NS], "the last fold ends with the training period");
         assert_eq!((folds[0].train, folds[0].validation), (56 * DAY + STEP_NS, [58 * DAY + STEP_NS, 68 * DAY + STEP_NS]));
     }
 
     #[test]
-    fn training_rows_are_cut_where_their_times_differ() {
+    fn cuts_fall_on_distinct_training_timestamps() {
         let times: Vec<i64> = [0, 100, 0, 0].into_iter().chain([10, 10, 20, 30, 40, 50, 60, 95]).collect();
-        let split = TimeSplit { test: Some(Since::From(55)), ..Default::default() }.settle(&times).unwrap();
+        let split = TimeSplit { test: Some(PeriodStart::From(55)), ..Default::default() }.resolve(&times).unwrap();
         assert_eq!((split.cuts(2), split.cuts(5)), (vec![30], vec![20, 30, 40, 50]));
         assert_eq!(TimeSplit::default().cuts(5), [0; 0]);
     }
 
     #[test]
-    fn segments_without_rows_are_errors_with_the_times_there_are() {
-        let refused = |split: TimeSplit| split.settle(&[0, 100 * DAY, 0, 0]).unwrap_err().message;
-        let split = TimeSplit { test: Some(Since::Ago(200 * 86_400)), ..Default::default() };
-        assert_eq!(refused(split), "no rows are left for training: the data ranges from 1970-01-01 to 1970-04-11");
-        let split = TimeSplit { test: Some(Since::From(500 * DAY)), ..Default::default() };
-        assert!(refused(split).starts_with("no rows are left for test"));
-        let split = TimeSplit { test: Some(Since::Ago(30 * 86_400)), folds: Some(4), ..Default::default() };
-        assert!(refused(split).starts_with("no rows are left for training before the first fold"));
+    fn empty_split_error_reports_the_time_range() {
+        let error_message = |split: TimeSplit| split.resolve(&[0, 100 * DAY, 0, 0]).unwrap_err().message;
+        let split = TimeSplit { test: Some(PeriodStart::Ago(200 * 86_400)), ..Default::default() };
+        assert_eq!(error_message(split), "no rows are left for training: the data ranges from 1970-01-01 to 1970-04-11");
+        let split = TimeSplit { test: Some(PeriodStart::From(500 * DAY)), ..Default::default() };
+        assert!(error_message(split).starts_with("no rows are left for test"));
+        let split = TimeSplit { test: Some(PeriodStart::Ago(30 * 86_400)), folds: Some(4), ..Default::default() };
+        assert!(error_message(split).starts_with("no rows are left for training before the first fold"));
     }
 }

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sheaf_learn::registry;
-use sheaf_learn::search::{Axis, Candidate, Method, Space};
+use sheaf_learn::search::{SearchCandidate, SearchDimension, SearchMethod, SearchSpace};
 
 use crate::features::STEPS;
-use crate::features::step::{Takes, Written};
-use crate::{Job, JobError, Split, Train};
+use crate::features::step::{ParsedArguments, StepSyntax};
+use crate::{Job, JobError, SplitSpec, TrainSpec};
 
 /// Maximum number of trials in a search.
-pub const MOST_TRIALS: usize = 2_000;
+pub const MAX_TRIALS: usize = 2_000;
 
 /// The `tune` section: a search over learners and hyperparameters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tune {
+pub struct TuneSpec {
     /// The search method.
-    pub search: Method,
+    pub search: SearchMethod,
     /// Maximum number of trials.
     pub trials: usize,
     /// The built-in or custom metric to optimize.
@@ -27,11 +27,11 @@ pub struct Tune {
     /// Whether higher values are better.
     pub maximize: bool,
     /// The candidate learners, as configured in the job file. There is at least one.
-    pub learners: Vec<Train>,
+    pub learners: Vec<TrainSpec>,
     /// The search space.
-    pub space: Vec<Axis>,
+    pub space: Vec<SearchDimension>,
     /// The parsed arguments of the feature steps that have searched settings, by step ID.
-    pub steps: BTreeMap<String, Written>,
+    pub steps: BTreeMap<String, ParsedArguments>,
     /// Whether to stop trials that are worse than the median after a fold.
     pub prune: bool,
     /// Whether to retrain the best candidate on the training and validation rows.
@@ -42,61 +42,61 @@ pub struct Tune {
     pub seed: Option<u64>,
     /// The only candidate to try, when a trial of an earlier search is retrained. A job file cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub only: Option<Candidate>,
+    pub only: Option<SearchCandidate>,
 }
 
-impl Tune {
+impl TuneSpec {
     /// Returns the search space.
-    pub fn space(&self) -> Space<'_> {
-        Space { learners: self.learners.len(), axes: &self.space }
+    pub fn space(&self) -> SearchSpace<'_> {
+        SearchSpace { learners: self.learners.len(), axes: &self.space }
     }
 }
 
 impl Job {
     /// Returns all learners that the job may train.
-    pub fn learners(&self) -> &[Train] {
+    pub fn learners(&self) -> &[TrainSpec] {
         self.tune.as_ref().map_or(self.train.as_slice(), |tune| &tune.learners)
     }
 
     /// Returns whether the best candidate of a search is retrained with the validation rows included.
     pub fn refits(&self) -> bool {
-        self.tune.as_ref().is_some_and(|tune| tune.refit) && self.split.as_ref().is_some_and(Split::has_validation)
+        self.tune.as_ref().is_some_and(|tune| tune.refit) && self.split.as_ref().is_some_and(SplitSpec::has_validation)
     }
 
     /// Returns the job with a candidate's learner and settings applied.
     ///
     /// # Errors
     /// Fails if a setting's path does not exist in the job, or if the combination of values is invalid.
-    pub fn of_candidate(&self, candidate: &Candidate) -> Result<Job, JobError> {
+    pub fn with_candidate(&self, candidate: &SearchCandidate) -> Result<Job, JobError> {
         let unknown = |path: &str| JobError::at("tune.space", format!("the job has no `{path}`"));
         let mut train = self.learners().get(candidate.learner).ok_or_else(|| unknown("train"))?.clone();
         let mut steps = self.tune.as_ref().map(|tune| tune.steps.clone()).unwrap_or_default();
         for (path, value) in &candidate.settings {
             match path.split('.').collect::<Vec<_>>()[..] {
-                ["train", name, ref inner @ ..] => put(train.params.entry(name.to_owned()).or_default(), inner, value),
+                ["train", name, ref inner @ ..] => set_nested(train.params.entry(name.to_owned()).or_default(), inner, value),
                 ["features", id, key] => {
                     drop(steps.get_mut(id).ok_or_else(|| unknown(path))?.insert(key.to_owned(), value.clone()))
                 }
                 _ => return Err(unknown(path)),
             }
         }
-        registry::check_params(&train.algorithm, &train.params).map_err(JobError::of_learner)?;
+        registry::check_params(&train.algorithm, &train.params).map_err(JobError::from_learn_error)?;
         let mut job = Job { train: Some(train), ..self.clone() };
         for step in &mut job.features {
-            let takes = STEPS.iter().find(|known| known.name == step.name).map(|known| &known.takes);
-            if let (Some(written), Some(Takes::Keys(_, keep))) = (steps.remove(&step.id), takes) {
-                let refused = |(key, message, hint)| JobError::at(format!("features.{}.{key}", step.id), message).hint(hint);
-                step.args = keep(written).map_err(refused)?;
+            let takes = STEPS.iter().find(|known| known.name == step.name).map(|known| &known.syntax);
+            if let (Some(written), Some(StepSyntax::Keys(_, keep))) = (steps.remove(&step.id), takes) {
+                let to_error = |(key, message, hint)| JobError::at(format!("features.{}.{key}", step.id), message).hint(hint);
+                step.args = keep(written).map_err(to_error)?;
             }
         }
         Ok(job)
     }
 }
 
-fn put(at: &mut Value, keys: &[&str], value: &Value) {
+fn set_nested(at: &mut Value, keys: &[&str], value: &Value) {
     let Some((key, inner)) = keys.split_first() else { return at.clone_from(value) };
     if !at.is_object() {
         *at = Value::Object(Map::new());
     }
-    put(&mut at[*key], inner, value);
+    set_nested(&mut at[*key], inner, value);
 }

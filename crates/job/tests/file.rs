@@ -7,8 +7,11 @@ use std::path::PathBuf;
 
 use proptest::prelude::*;
 use serde_json::json;
-use sheaf_job::file::{Diagnostic, JobFile, Overrides, Source, read, render, schema};
-use sheaf_job::{Details, Explain, ExportFormat, Format, Job, JobError, Param, Rule, Severity, Split};
+use sheaf_job::file::{JobDiagnostic, JobFile, JobOverrides, JobSource, read, render, schema};
+use sheaf_job::{
+    CheckRule, CheckSeverity, ContributionOutput, ExportFormat, Job, JobError, JobParam, PredictionDetails, SplitSpec,
+    TableFormat,
+};
 
 const CARD_FRAUD: &str = include_str!("file/card-fraud.yaml");
 const CARD_FRAUD_JSON: &str = include_str!("file/card-fraud.json");
@@ -16,25 +19,30 @@ const CARD_FRAUD_JSON: &str = include_str!("file/card-fraud.json");
 /// the rendered errors.
 const BAD: &str = include_str!("file/bad.yaml");
 
-fn overrides() -> Overrides {
+fn overrides() -> JobOverrides {
     let env = |name: &str| (name == "SHEAF_TEST_REGION").then(|| "eu-1".to_owned());
-    Overrides { base: PathBuf::from("/jobs"), env: Box::new(env), now_ns: 1_790_000_000_000_000_000, ..Overrides::default() }
+    JobOverrides {
+        base: PathBuf::from("/jobs"),
+        env: Box::new(env),
+        now_ns: 1_790_000_000_000_000_000,
+        ..JobOverrides::default()
+    }
 }
 
-fn source(text: &str) -> Source {
-    Source { name: "job.yaml".into(), text: text.into() }
+fn source(text: &str) -> JobSource {
+    JobSource { name: "job.yaml".into(), text: text.into() }
 }
 
-fn good(text: &str, overrides: &Overrides) -> JobFile {
+fn parse_valid(text: &str, overrides: &JobOverrides) -> JobFile {
     read(&source(text), overrides).unwrap_or_else(|errors| panic!("{}", render(&source(text), &errors, false)))
 }
 
-fn errors(text: &str, overrides: &Overrides) -> Vec<Diagnostic> {
+fn errors(text: &str, overrides: &JobOverrides) -> Vec<JobDiagnostic> {
     read(&source(text), overrides).map(|file| file.job).unwrap_err()
 }
 
 /// Returns a minimal job file with one additional section.
-fn with(section: &str) -> String {
+fn minimal_job_with(section: &str) -> String {
     format!("version: 1\nname: small\ntables: {{rows: rows.parquet}}\n{section}\n")
 }
 
@@ -42,44 +50,44 @@ fn with(section: &str) -> String {
 fn a_query_column_is_a_role() {
     let ranking = "columns: {target: grade, query: search}\ntrain: {algorithm: gradient_boosting, objective: lambdarank}\n\
                    evaluate: {metrics: [ndcg@10, map, mrr], limits: {train.ndcg@5: {min: 0.5}}}";
-    let job = good(&with(ranking), &overrides()).job;
+    let job = parse_valid(&minimal_job_with(ranking), &overrides()).job;
     assert_eq!((job.columns.query.as_deref(), job.evaluate.limits[0].metric.as_str()), (Some("search"), "ndcg@5"));
-    let both = errors(&with("columns: {target: grade, query: grade}"), &overrides());
+    let both = errors(&minimal_job_with("columns: {target: grade, query: grade}"), &overrides());
     assert!(both[0].message.contains("`grade` cannot be both target and query"), "{}", both[0].message);
-    let other = errors(&with(&ranking.replace("ndcg@10", "auc")), &overrides());
+    let other = errors(&minimal_job_with(&ranking.replace("ndcg@10", "auc")), &overrides());
     assert!(other[0].message.contains("metric `auc` does not apply to `gradient_boosting`"), "{}", other[0].message);
 }
 
 #[test]
-fn answers_to_names_of_other_tools_work_in_one_step() {
-    let job = |train: &str| with(&format!("columns: {{target: label}}\ntrain: {{algorithm: {train}}}"));
+fn hints_for_other_tools_names_lead_to_valid_jobs() {
+    let job = |train: &str| minimal_job_with(&format!("columns: {{target: label}}\ntrain: {{algorithm: {train}}}"));
     for (theirs, answer, ours) in [
         ("RandomForestClassifier", "write `random_forest` with `task: binary`", "random_forest, task: binary"),
-        ("linear_regression, regParam: 0.3", "in a linear regression `l2: r·(1−a)/s`", "linear_regression, l2: 0.1"),
+        ("linear_regression, regParam: 0.3", "for linear regression use `l2: r·(1−a)/s`", "linear_regression, l2: 0.1"),
     ] {
         let text = job(theirs);
-        let said = render(&source(&text), &errors(&text, &overrides()), false);
-        assert!(said.contains(answer), "{said}");
-        good(&job(ours), &overrides());
+        let rendered = render(&source(&text), &errors(&text, &overrides()), false);
+        assert!(rendered.contains(answer), "{rendered}");
+        parse_valid(&job(ours), &overrides());
     }
-    let theirs = good(&with("train: {algorithm: KMeans, n_clusters: 5}"), &overrides());
-    assert_eq!(theirs.job, good(&with("train: {algorithm: kmeans, k: 5}"), &overrides()).job);
+    let theirs = parse_valid(&minimal_job_with("train: {algorithm: KMeans, n_clusters: 5}"), &overrides());
+    assert_eq!(theirs.job, parse_valid(&minimal_job_with("train: {algorithm: kmeans, k: 5}"), &overrides()).job);
 }
 
 #[test]
-fn the_example_of_the_grammar_is_read() {
-    let job = good(CARD_FRAUD, &overrides()).job;
+fn full_example_parses() {
+    let job = parse_valid(CARD_FRAUD, &overrides()).job;
     assert_eq!((job.version, job.name.as_str(), job.seed), (1, "card-fraud", 7));
-    assert_eq!(job.params["as_of"], Param::Date("2026-10-01".into()));
+    assert_eq!(job.params["as_of"], JobParam::Date("2026-10-01".into()));
     let paths: Vec<_> = job.tables.iter().map(|t| (t.name.as_str(), t.path.as_str())).collect();
     assert_eq!(paths, [("customers", "/jobs/data/customers.csv"), ("transactions", "/jobs/data/transactions/")]);
-    assert_eq!((job.tables[0].format, job.tables[0].csv.delimiter), (Some(Format::Csv), Some(';')));
+    assert_eq!((job.tables[0].format, job.tables[0].csv.delimiter), (Some(TableFormat::Csv), Some(';')));
     assert_eq!(job.tables[0].csv.null, ["NA"]);
     assert_eq!(job.prepare.unwrap(), "SELECT *, extract(hour FROM at) AS hour\nFROM transactions WHERE at < $as_of");
     assert_eq!(job.columns.key, ["transaction_id"]);
     assert_eq!(
         job.split,
-        Some(Split::Random { test: 0.2, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
+        Some(SplitSpec::Random { test: 0.2, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
     );
     let names: Vec<_> = job.checks.iter().map(|c| c.name.as_str()).collect();
     let expected = [
@@ -91,8 +99,8 @@ fn the_example_of_the_grammar_is_read() {
         "not_null(amount) #2",
     ];
     assert_eq!(names, expected);
-    assert_eq!(job.checks[2].severity, Severity::Warn);
-    assert_eq!(job.checks[3].rule, Rule { kind: "row_count".into(), args: json!({"min": 1000, "max": null}) });
+    assert_eq!(job.checks[2].severity, CheckSeverity::Warn);
+    assert_eq!(job.checks[3].rule, CheckRule { kind: "row_count".into(), args: json!({"min": 1000, "max": null}) });
     let ids: Vec<_> = job.features.iter().map(|s| s.id.as_str()).collect();
     assert_eq!(ids, ["sql", "date_parts", "impute", "money", "standardize", "one_hot", "hash", "rename", "drop"]);
     let standardize = json!({"columns": ["*", "-hour"], "center": true, "scale": true});
@@ -104,13 +112,13 @@ fn the_example_of_the_grammar_is_read() {
 }
 
 #[test]
-fn whether_features_look_ahead_is_checked_where_tables_have_a_time() {
+fn look_ahead_check_is_added_when_tables_have_a_time_column() {
     let checks = |more: &str| {
         let text = format!(
             "version: 1\nname: small\ntables: {{rows: {{path: rows.csv, time: at}}}}\ncolumns: {{key: id, time: at, target: y}}\n\
              train: {{algorithm: linear_regression}}\n{more}"
         );
-        good(&text, &overrides())
+        parse_valid(&text, &overrides())
             .job
             .checks
             .iter()
@@ -125,9 +133,9 @@ fn whether_features_look_ahead_is_checked_where_tables_have_a_time() {
 }
 
 #[test]
-fn json_is_the_same_grammar() {
-    let yaml = good(CARD_FRAUD, &overrides()).job;
-    let json = good(CARD_FRAUD_JSON, &overrides()).job;
+fn json_and_yaml_give_the_same_job() {
+    let yaml = parse_valid(CARD_FRAUD, &overrides()).job;
+    let json = parse_valid(CARD_FRAUD_JSON, &overrides()).job;
     // The YAML block literal ends with a newline, which is trimmed in both formats.
     assert_eq!(yaml, json);
     let text = serde_json::to_string(&yaml).unwrap();
@@ -135,27 +143,27 @@ fn json_is_the_same_grammar() {
 }
 
 #[test]
-fn parameters_are_set_in_their_type_and_substituted() {
+fn parameters_are_overridden_and_substituted() {
     let mut given = overrides();
     given.set = vec![("data".into(), "s3://lake/$x".into()), ("share".into(), "0.3".into())];
     given.tables = vec![("customers".into(), "/else/c.csv".into())];
-    let job = good(CARD_FRAUD, &given).job;
+    let job = parse_valid(CARD_FRAUD, &given).job;
     assert_eq!(job.tables[1].path, "s3://lake/$x/transactions/");
     assert_eq!(job.tables[0].path, "/else/c.csv");
     assert_eq!(
         job.split,
-        Some(Split::Random { test: 0.3, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
+        Some(SplitSpec::Random { test: 0.3, validation: 0.1, seed: None, folds: None, strata: None, groups: Vec::new() })
     );
     let text = "version: 1\nname: small\nparams: {region: {env: SHEAF_TEST_REGION, default: us}, day: {env: NONE, default: 2026-01-02}}\n\
                 tables: {rows: \"./$region/${day}/$$/$now.parquet\"}\n";
-    let job = good(text, &overrides()).job;
-    assert_eq!(job.params["day"], Param::Date("2026-01-02".into()));
+    let job = parse_valid(text, &overrides()).job;
+    assert_eq!(job.params["day"], JobParam::Date("2026-01-02".into()));
     assert_eq!(job.tables[0].path, "/jobs/eu-1/2026-01-02/$/2026-09-21T14:13:20Z.parquet");
 }
 
 #[test]
-fn short_forms_of_roles_and_long_paths_keep_their_place() {
-    let file = good(&with("train: {algorithm: linear_regression, target: y, weight: w}"), &overrides());
+fn role_shorthands_and_nested_paths_have_source_locations() {
+    let file = parse_valid(&minimal_job_with("train: {algorithm: linear_regression, target: y, weight: w}"), &overrides());
     assert_eq!(file.job.columns.target.as_deref(), Some("y"));
     assert_eq!(file.job.columns.weight.as_deref(), Some("w"));
     assert_eq!(file.job.tables[0].path, "/jobs/rows.parquet");
@@ -165,7 +173,7 @@ fn short_forms_of_roles_and_long_paths_keep_their_place() {
 }
 
 #[test]
-fn views_predictions_and_folders_are_read() {
+fn views_predict_and_write_are_parsed() {
     let text = "version: 1
 name: small
 params: {day: 2026-01-02, data: data}
@@ -176,13 +184,16 @@ train: {algorithm: linear_regression, target: y}
 predict: {from: recent, tables: {rows: $data/new.csv}, where: at < $now, keep: at, to: $data/scored/, explain: 5, leaves: true, staged: false}
 write: {prepared: out/prepared, features: ./out/matrix/}
 ";
-    let file = good(text, &overrides());
+    let file = parse_valid(text, &overrides());
     let job = &file.job;
     assert_eq!(job.tables[1].sql.as_deref(), Some("SELECT * FROM rows WHERE at >= $day AND price <> '$$5'"));
     let predict = job.predict.as_ref().unwrap();
     assert_eq!((predict.from.as_deref(), predict.filter.as_deref()), (Some("recent"), Some("at < $now")));
     assert_eq!((predict.keep.as_slice(), predict.to.as_str()), (&["at".to_owned()][..], "/jobs/data/scored/"));
-    assert_eq!(predict.details, Details { explain: Some(Explain::Largest(5)), leaves: true, ..Details::default() });
+    assert_eq!(
+        predict.details,
+        PredictionDetails { explain: Some(ContributionOutput::Largest(5)), leaves: true, ..PredictionDetails::default() }
+    );
     assert_eq!(job.tables[0].replaced_by(&predict.tables[0]).csv.delimiter, Some(';'));
     assert_eq!(job.write.prepared.as_deref(), Some("/jobs/out/prepared"));
     assert_eq!(job.write.features.as_deref(), Some("/jobs/out/matrix/"));
@@ -191,28 +202,28 @@ write: {prepared: out/prepared, features: ./out/matrix/}
 }
 
 #[test]
-fn anomalies_need_no_target_and_models_are_exported() {
-    let text = with("train: {algorithm: isolation_forest, contamination: 0.01}\npublish: {export: onnx}");
-    let job = good(&text, &overrides()).job;
+fn anomaly_detection_needs_no_target_and_export_is_parsed() {
+    let text = minimal_job_with("train: {algorithm: isolation_forest, contamination: 0.01}\npublish: {export: onnx}");
+    let job = parse_valid(&text, &overrides()).job;
     assert_eq!((job.columns.target, job.publish.unwrap().export), (None, vec![ExportFormat::Onnx]));
-    let refused = |export: &str| errors(&text.replace("export: onnx", export), &overrides())[0].message.clone();
-    assert!(refused("export: [onnx, onnx]").contains("listed twice"));
-    assert!(refused("export: [onx]").contains("onx"));
+    let first_error = |export: &str| errors(&text.replace("export: onnx", export), &overrides())[0].message.clone();
+    assert!(first_error("export: [onnx, onnx]").contains("listed twice"));
+    assert!(first_error("export: [onx]").contains("onx"));
 }
 
 #[test]
-fn a_model_brings_its_own_tables() {
+fn job_with_existing_model_needs_no_tables() {
     let mut given = overrides();
     given.tables = vec![("rows".into(), "/new".into()), ("customers".into(), "/c.csv".into())];
     let text = "version: 1\nname: small\nmodel: card-fraud@production\nevaluate: {limits: {test.auc: {min: 0.5}}}\n";
-    let job = good(text, &given).job;
+    let job = parse_valid(text, &given).job;
     assert_eq!(job.model.as_deref(), Some("card-fraud@production"));
     let tables: Vec<_> = job.tables.iter().map(|t| (t.name.as_str(), t.path.as_str())).collect();
     assert_eq!(tables, [("rows", "/new"), ("customers", "/c.csv")]);
 }
 
 #[test]
-fn names_of_other_tools_are_taken_with_a_note() {
+fn aliases_are_accepted_with_a_note() {
     let text = "version: 1
 name: small
 tables: {rows: rows.parquet}
@@ -223,7 +234,7 @@ features:
 train: {algorithm: lightgbm, n_estimators: 7, loss: binary, randomState: 3}
 evaluate: {metrics: [roc_auc, logloss], limits: {train.roc_auc: {min: 0.5}}}
 ";
-    let file = good(text, &overrides());
+    let file = parse_valid(text, &overrides());
     let notes: Vec<String> = file.notes.iter().map(|note| format!("{}: {}", note.line, note.message)).collect();
     let expected = [
         "6: `StandardScaler` is treated as `standardize`",
@@ -240,12 +251,12 @@ evaluate: {metrics: [roc_auc, logloss], limits: {train.roc_auc: {min: 0.5}}}
     let ours =
         text.replace("StandardScaler", "standardize").replace("n_features", "size").replace("lightgbm", "gradient_boosting");
     let ours = ours.replace("n_estimators", "trees").replace("loss:", "objective:").replace("randomState", "seed");
-    let ours = good(&ours.replace("roc_auc", "auc").replace("logloss", "log_loss"), &overrides());
+    let ours = parse_valid(&ours.replace("roc_auc", "auc").replace("logloss", "log_loss"), &overrides());
     assert_eq!((ours.job, ours.notes), (file.job, Vec::new()));
 }
 
 #[test]
-fn any_setting_is_changed_by_its_path() {
+fn set_overrides_any_key_path() {
     let text = "version: 1
 name: small
 params: {day: 2026-01-02}
@@ -278,12 +289,12 @@ split: {by: random, test: 0.2}
     let changed =
         changed.replace("trees: 5", "trees: 50, early_stopping: {rounds: 3}").replace("0.5}", "0.75}, train.f1: {max: 1}");
     let changed = changed.replace("test: 0.2", "test: 0.2, validation: 0.1") + "seed: 8\n";
-    assert_eq!(good(text, &given).job, good(&changed, &overrides()).job);
+    assert_eq!(parse_valid(text, &given).job, parse_valid(&changed, &overrides()).job);
 }
 
 #[test]
-fn errors_of_the_coordinator_get_their_place() {
-    let file = good(CARD_FRAUD, &overrides());
+fn coordinator_errors_get_source_locations() {
+    let file = parse_valid(CARD_FRAUD, &overrides());
     let at = |path: &str| {
         let diagnostic = file.diagnose(&JobError::at(path, "column `x` not found").hint("columns: a, b"));
         (diagnostic.line, diagnostic.column)
@@ -331,7 +342,7 @@ fn bad_files_get_the_expected_messages() {
             options.push_str(line);
             options.push('\n');
         }
-        let text = text.strip_prefix("...\n").map(with).unwrap_or(text);
+        let text = text.strip_prefix("...\n").map(minimal_job_with).unwrap_or(text);
         let shown = match read(&source(&text), &given) {
             Ok(_) => "no error\n".to_owned(),
             Err(errors) => render(&source(&text), &errors, false),
@@ -352,28 +363,28 @@ fn bad_files_get_the_expected_messages() {
 fn size_depth_nodes_and_aliases_are_bounded() {
     let first = |text: &str| errors(text, &overrides()).remove(0).message;
     assert!(first(&" ".repeat((1 << 20) + 1)).contains("at most 1048576"));
-    assert!(first(&with(&format!("x-a: {}1{}", "[".repeat(70), "]".repeat(70)))).contains("deeper than 64"));
-    assert!(first(&with(&format!("x-a: [{}]", "1,".repeat(100_001)))).contains("more than 100000 values"));
+    assert!(first(&minimal_job_with(&format!("x-a: {}1{}", "[".repeat(70), "]".repeat(70)))).contains("deeper than 64"));
+    assert!(first(&minimal_job_with(&format!("x-a: [{}]", "1,".repeat(100_001)))).contains("more than 100000 values"));
     let mut bomb = String::from("x-a: &a0 [1,1,1,1,1,1,1,1,1,1]\n");
     for i in 1..12 {
         let before = format!("*a{}, ", i - 1).repeat(10);
         bomb.push_str(&format!("x-{i}: &a{i} [{}]\n", before.trim_end_matches(", ")));
     }
-    assert!(first(&with(&bomb)).contains("aliases expanded"));
+    assert!(first(&minimal_job_with(&bomb)).contains("aliases expanded"));
     let long = format!("x-a: &a {}\nx-b: [{}]\n", "y".repeat(100_000), "*a, ".repeat(1000).trim_end_matches(", "));
-    assert!(first(&with(&long)).contains("bytes of text"));
-    assert!(first(&with("x-a: &a [*a]")).contains("inside the value"));
+    assert!(first(&minimal_job_with(&long)).contains("bytes of text"));
+    assert!(first(&minimal_job_with("x-a: &a [*a]")).contains("inside the value"));
 }
 
 #[test]
-fn bytes_that_are_not_text_are_refused_with_their_place() {
-    let error = Source::from_bytes("job.yaml", b"version: 1\nname: \xff\n").unwrap_err();
+fn invalid_utf8_is_rejected_with_its_location() {
+    let error = JobSource::from_bytes("job.yaml", b"version: 1\nname: \xff\n").unwrap_err();
     assert_eq!((error.line, error.column), (2, 7));
-    assert!(Source::from_bytes("job.yaml", "version: 1 # ä".as_bytes()).is_ok());
+    assert!(JobSource::from_bytes("job.yaml", "version: 1 # ä".as_bytes()).is_ok());
 }
 
 #[test]
-fn the_schema_is_closed_at_every_fixed_map() {
+fn schema_rejects_unknown_keys() {
     let schema = schema();
     assert_eq!(schema["properties"]["version"]["const"], 1);
     assert_eq!(schema["additionalProperties"], false);
@@ -441,19 +452,19 @@ proptest! {
 
     #[test]
     fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let source = Source { name: "f".into(), text: String::from_utf8_lossy(&bytes).into_owned() };
+        let source = JobSource { name: "f".into(), text: String::from_utf8_lossy(&bytes).into_owned() };
         if let Err(errors) = read(&source, &overrides()) {
             prop_assert!(!errors.is_empty());
             render(&source, &errors, true);
         }
-        if let Err(error) = Source::from_bytes("f", &bytes) {
+        if let Err(error) = JobSource::from_bytes("f", &bytes) {
             prop_assert!(error.line > 0);
         }
     }
 
     #[test]
     fn no_arrangement_of_pieces_panics(pieces in prop::collection::vec(piece(), 0..40)) {
-        let source = Source { name: "f".into(), text: pieces.concat() };
+        let source = JobSource { name: "f".into(), text: pieces.concat() };
         if let Err(errors) = read(&source, &overrides()) {
             prop_assert!(!errors.is_empty());
             render(&source, &errors, false);
@@ -464,7 +475,7 @@ proptest! {
     fn no_damage_to_a_good_file_panics(at in 0..CARD_FRAUD.len(), cut in 0usize..30, new in piece()) {
         let text: String = CARD_FRAUD.char_indices().filter(|(i, _)| *i < at || *i >= at + cut).map(|(_, c)| c).collect();
         let (before, after) = text.split_at(at.min(text.len()));
-        let source = Source { name: "f".into(), text: format!("{before}{new}{after}") };
+        let source = JobSource { name: "f".into(), text: format!("{before}{new}{after}") };
         if let Err(errors) = read(&source, &overrides()) {
             prop_assert!(!errors.is_empty());
             render(&source, &errors, false);
@@ -473,7 +484,7 @@ proptest! {
 }
 
 #[test]
-fn long_repetitions_end_in_a_few_errors() {
+fn repetitive_input_produces_a_bounded_number_of_errors() {
     let units = [
         "[",
         "{",
@@ -516,22 +527,22 @@ fn long_repetitions_end_in_a_few_errors() {
 }
 
 #[test]
-fn the_example_of_the_reference_is_read() {
+fn documentation_examples_parse() {
     let page = include_str!("../../../docs/reference/job-file.md");
     let block = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
-    assert_eq!(good(block, &overrides()).job.features.len(), 5);
+    assert_eq!(parse_valid(block, &overrides()).job.features.len(), 5);
     // The other blocks are either complete jobs or single sections.
     for block in page.split("```yaml\n").skip(2).filter_map(|rest| rest.split("```").next()) {
         let head = "version: 1\nname: small\nparams: {as_of: 2026-10-01}\n";
         let train = if block.starts_with("predict") { "train: {algorithm: linear_regression, target: y}\n" } else { "" };
         let tables = if block.starts_with("tables") { "" } else { "tables: {transactions: data/}\n" };
-        let whole = if block.starts_with("version") { block.to_owned() } else { [head, tables, train, block].concat() };
-        good(&whole, &overrides());
+        let complete = if block.starts_with("version") { block.to_owned() } else { [head, tables, train, block].concat() };
+        parse_valid(&complete, &overrides());
     }
 }
 
 #[test]
-fn history_is_a_view_behind_all_tables() {
+fn history_becomes_a_view_after_all_tables() {
     let text = "version: 1
 name: churn
 tables:
@@ -545,7 +556,7 @@ history:
   sessions: {count: true, sum: minutes, last: minutes, since: true}
   payments: {by: client, where: failed, count: true, mean: [amount, fee], windows: 2w}
 ";
-    let job = good(text, &overrides()).job;
+    let job = parse_valid(text, &overrides()).job;
     let view = job.tables.last().unwrap();
     assert_eq!((view.name.as_str(), job.tables[0].time.as_deref()), ("history", Some("as_of")));
     let sql = view.sql.as_ref().unwrap();
@@ -559,12 +570,12 @@ history:
 
 /// Returns a minimal training job with the given split and additional column roles.
 fn with_split(roles: &str, split: &str) -> String {
-    with(&format!("columns: {{target: y, {roles}}}\nsplit: {split}\ntrain: {{algorithm: linear_regression}}"))
+    minimal_job_with(&format!("columns: {{target: y, {roles}}}\nsplit: {split}\ntrain: {{algorithm: linear_regression}}"))
 }
 
 #[test]
-fn a_drawn_split_beside_a_time_gets_a_note() {
-    let notes = |columns: &str, split: &str| good(&with_split(columns, split), &overrides()).notes;
+fn random_split_with_time_column_gets_a_leakage_note() {
+    let notes = |columns: &str, split: &str| parse_valid(&with_split(columns, split), &overrides()).notes;
     for (columns, count) in
         [("time: at", 1), ("time: at, key: id", 1), ("time: at, group: shop", 1), ("time: at, key: [shop, at]", 2)]
     {
@@ -577,8 +588,8 @@ fn a_drawn_split_beside_a_time_gets_a_note() {
 }
 
 #[test]
-fn folds_of_a_split_by_column_take_the_place_of_validation() {
-    assert_eq!(good(&with_split("key: id", "{column: part, folds: 3}"), &overrides()).job.folds(), Some(3));
-    let refused = errors(&with_split("key: id", "{column: part, folds: 3, validation: dev}"), &overrides());
-    assert_eq!(refused[0].message, "`folds` and `validation` cannot be used together");
+fn column_split_rejects_folds_with_validation() {
+    assert_eq!(parse_valid(&with_split("key: id", "{column: part, folds: 3}"), &overrides()).job.folds(), Some(3));
+    let diagnostics = errors(&with_split("key: id", "{column: part, folds: 3, validation: dev}"), &overrides());
+    assert_eq!(diagnostics[0].message, "`folds` and `validation` cannot be used together");
 }

@@ -2,16 +2,16 @@
 //! reference::` regenerates it.
 
 #[test]
-fn the_page_is_what_the_tables_say() {
+fn reference_page_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/parameters.md");
-    let page = sheaf_job::reference::page();
+    let page = sheaf_job::reference::markdown_page();
     if std::env::var_os("SHEAF_BLESS").is_some() {
         std::fs::write(path, &page).expect("write the page");
     }
-    let there = std::fs::read_to_string(path).unwrap_or_default();
-    let differs = there.lines().zip(page.lines()).position(|(a, b)| a != b);
+    let committed = std::fs::read_to_string(path).unwrap_or_default();
+    let differs = committed.lines().zip(page.lines()).position(|(a, b)| a != b);
     assert!(
-        there == page,
+        committed == page,
         "docs/reference/parameters.md is out of date (line {differs:?}): regenerate it with SHEAF_BLESS=1"
     );
 }

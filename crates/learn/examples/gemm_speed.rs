@@ -5,19 +5,19 @@
 
 use std::time::Instant;
 
-use sheaf_learn::kernels::Level;
-use sheaf_learn::kernels::gemm::{Matrix, Packed, gemm};
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_learn::kernels::gemm::{MatrixView, PackedMatrix, gemm};
 
 fn main() {
     for [m, k, n] in [[256, 28, 256], [256, 256, 256], [28, 256, 256], [256, 256, 1]] {
-        for level in Level::available().into_iter().skip(1) {
+        for level in SimdLevel::available().into_iter().skip(1) {
             let (a, b, mut c) = (vec![0.5; m * k], vec![0.25; k * n], vec![0.0; m * n]);
-            let packed = Packed::new(level, Matrix::of_rows(&b, n), k, n);
-            let (times, began) = (2_000_000_000 / (2 * m * k * n), Instant::now());
-            for _ in 0..times {
-                gemm(Matrix::of_rows(&a, k), &packed, m, &mut c);
+            let packed = PackedMatrix::new(level, MatrixView::row_major(&b, n), k, n);
+            let (repeats, began) = (2_000_000_000 / (2 * m * k * n), Instant::now());
+            for _ in 0..repeats {
+                gemm(MatrixView::row_major(&a, k), &packed, m, &mut c);
             }
-            let flops = (2 * m * k * n * times) as f64 / began.elapsed().as_secs_f64();
+            let flops = (2 * m * k * n * repeats) as f64 / began.elapsed().as_secs_f64();
             println!("{m} x {k} x {n}, {}: {:.0} GFLOP/s", level.name(), flops / 1e9);
         }
     }

@@ -13,10 +13,10 @@ use sheaf_learn::math;
 const VALUES: usize = 16_384;
 const REPEATS: usize = 30;
 
-type One = fn(f64) -> f64;
+type UnaryFn = fn(f64) -> f64;
 
 fn main() {
-    let cases: [(&str, f64, f64, One, One); 24] = [
+    let cases: [(&str, f64, f64, UnaryFn, UnaryFn); 24] = [
         ("exp", -30.0, 30.0, |x| math::exp(x), f64::exp),
         ("ln", 0.0, 1e6, |x| math::ln(x), f64::ln),
         ("pow 1.7", 0.0, 100.0, |x| math::pow(x, 1.7), |x| x.powf(1.7)),
@@ -47,11 +47,11 @@ fn main() {
         let step = (high - low) / VALUES as f64;
         // Visit the range with a large stride, so that branches are as hard to predict as in real data.
         let values: Vec<f64> = (0..VALUES).map(|i| low + ((i * 7_919) % VALUES) as f64 * step + step * 0.37).collect();
-        println!("{name:11} {:6.1}  {:6.1}", best(&values, ours), best(&values, std));
+        println!("{name:11} {:6.1}  {:6.1}", fastest_ns_per_value(&values, ours), fastest_ns_per_value(&values, std));
     }
 }
 
-fn best(values: &[f64], function: One) -> f64 {
+fn fastest_ns_per_value(values: &[f64], function: UnaryFn) -> f64 {
     let pass = |_| {
         let start = Instant::now();
         let sum: f64 = values.iter().map(|x| function(*x)).sum();

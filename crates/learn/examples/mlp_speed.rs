@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use serde_json::json;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const COLUMNS: usize = 28;
 
@@ -17,12 +17,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let number = |n: usize, default: usize| std::env::args().nth(n).map_or(Ok(default), |text| text.parse());
     let (rows, epochs) = (number(1, 262_144)?, number(2, 4)?);
     let value = |i: usize, j: usize| ((i * 7_919 + j * 104_729) % 1_009) as f32 / 504.0 - 1.0;
-    let feature = |j: usize| Feature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
-    let schema = Schema { features: (0..COLUMNS).map(feature).collect(), classes: vec!["no".into(), "yes".into()] };
+    let feature = |j: usize| EncodedFeature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+    let schema = EncodedSchema { features: (0..COLUMNS).map(feature).collect(), classes: vec!["no".into(), "yes".into()] };
     let shard = EncodedShard {
         rows,
         bounds: [0, rows, rows, rows],
-        columns: (0..COLUMNS).map(|j| Column::F32((0..rows).map(|i| value(i, j)).collect())).collect(),
+        columns: (0..COLUMNS).map(|j| EncodedColumn::F32((0..rows).map(|i| value(i, j)).collect())).collect(),
         target: Some((0..rows).map(|i| f64::from(u8::from(value(i, 0) * value(i, 3) > value(i, 5)))).collect()),
         ..EncodedShard::default()
     };

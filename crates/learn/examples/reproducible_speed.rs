@@ -9,67 +9,67 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use sheaf_learn::kernels::Level;
-use sheaf_learn::reproducible::{Fit, Spread, Sums, Total};
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_learn::reproducible::{ExactAggregate, RegressionState, SumState, VarianceState};
 
 const ROWS: usize = 1 << 17;
 const REPEATS: usize = 15;
 
 fn main() {
     let mut state = 7u64;
-    let mut draw = move || {
+    let mut uniform = move || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 11) as f64 / (1u64 << 53) as f64
     };
-    let x: Vec<f64> = (0..ROWS).map(|_| (draw() - 0.3) * 1000.0).collect();
-    let y: Vec<f64> = x.iter().map(|x| 2.0 * x + draw() * 10.0).collect();
-    let prices: Vec<f64> = (0..ROWS).map(|_| (draw() * 100_000.0).round() / 100.0).collect();
-    let spread: Vec<f64> = (0..ROWS).map(|_| draw() / (draw() * 1e-3 + 1e-9)).collect();
+    let x: Vec<f64> = (0..ROWS).map(|_| (uniform() - 0.3) * 1000.0).collect();
+    let y: Vec<f64> = x.iter().map(|x| 2.0 * x + uniform() * 10.0).collect();
+    let prices: Vec<f64> = (0..ROWS).map(|_| (uniform() * 100_000.0).round() / 100.0).collect();
+    let spread: Vec<f64> = (0..ROWS).map(|_| uniform() / (uniform() * 1e-3 + 1e-9)).collect();
     println!("ns/row                exact   plain");
-    for level in Level::available() {
-        println!("sum of {:14} {:6.2}  {:6.2}", level.name(), column_sum(level, &x), best(|| lanes(&x)));
+    for level in SimdLevel::available() {
+        println!("sum of {:14} {:6.2}  {:6.2}", level.name(), time_exact_sum(level, &x), fastest_ns_per_row(|| simd_sum(&x)));
     }
-    let level = Level::detect();
-    println!("sum of prices         {:6.2}  {:6.2}", column_sum(level, &prices), best(|| lanes(&prices)));
-    println!("sum of wide spread    {:6.2}  {:6.2}", column_sum(level, &spread), best(|| lanes(&spread)));
-    let variance = best(|| {
-        let mut sums = Spread::default();
+    let level = SimdLevel::detect();
+    println!("sum of prices         {:6.2}  {:6.2}", time_exact_sum(level, &prices), fastest_ns_per_row(|| simd_sum(&prices)));
+    println!("sum of wide spread    {:6.2}  {:6.2}", time_exact_sum(level, &spread), fastest_ns_per_row(|| simd_sum(&spread)));
+    let variance = fastest_ns_per_row(|| {
+        let mut sums = VarianceState::default();
         sums.add_columns(level, [&x]);
         sums.variance(true)
     });
-    println!("variance              {variance:6.2}  {:6.2}", best(|| welford(&x)));
-    let correlation = best(|| {
-        let mut sums = Fit::default();
+    println!("variance              {variance:6.2}  {:6.2}", fastest_ns_per_row(|| welford(&x)));
+    let correlation = fastest_ns_per_row(|| {
+        let mut sums = RegressionState::default();
         sums.add_columns(level, [&y, &x]);
         sums.correlation()
     });
-    println!("correlation           {correlation:6.2}  {:6.2}", best(|| products(&x, &y)));
+    println!("correlation           {correlation:6.2}  {:6.2}", fastest_ns_per_row(|| correlation_sums(&x, &y)));
     for groups in [10, 1000, 100_000] {
-        let group: Vec<usize> = (0..ROWS).map(|_| (draw() * groups as f64) as usize).collect();
+        let group: Vec<usize> = (0..ROWS).map(|_| (uniform() * groups as f64) as usize).collect();
         let one = |x: f64| [x];
         println!(
             "sum of {groups:6} groups  {:6.2}  {:6.2}",
-            grouped::<Total>(&group, groups, &x, one),
-            best(|| plain(&group, groups, &x))
+            time_grouped_exact::<SumState>(&group, groups, &x, one),
+            fastest_ns_per_row(|| grouped_sum(&group, groups, &x))
         );
         println!(
             "var of {groups:6} groups  {:6.2}  {:6.2}",
-            grouped::<Spread>(&group, groups, &x, one),
-            best(|| welfords(&group, groups, &x))
+            time_grouped_exact::<VarianceState>(&group, groups, &x, one),
+            fastest_ns_per_row(|| grouped_welford(&group, groups, &x))
         );
     }
-    evaluation(&x, &y);
+    time_evaluation(&x, &y);
 }
 
-fn column_sum(level: Level, x: &[f64]) -> f64 {
-    best(|| {
-        let mut sums = Total::default();
+fn time_exact_sum(level: SimdLevel, x: &[f64]) -> f64 {
+    fastest_ns_per_row(|| {
+        let mut sums = SumState::default();
         sums.add_columns(level, [x]);
         sums.sum()
     })
 }
 
-fn lanes(x: &[f64]) -> f64 {
+fn simd_sum(x: &[f64]) -> f64 {
     let mut lanes = [0.0; 16];
     for block in x.as_chunks::<16>().0 {
         lanes.iter_mut().zip(block).for_each(|(lane, x)| *lane += x);
@@ -88,7 +88,7 @@ fn welford(x: &[f64]) -> f64 {
     squares / (n - 1) as f64
 }
 
-fn products(x: &[f64], y: &[f64]) -> [f64; 5] {
+fn correlation_sums(x: &[f64], y: &[f64]) -> [f64; 5] {
     let mut sums = [0.0; 5];
     for (x, y) in x.iter().zip(y) {
         for (sum, term) in sums.iter_mut().zip([*x, *y, x * x, y * y, x * y]) {
@@ -98,16 +98,16 @@ fn products(x: &[f64], y: &[f64]) -> [f64; 5] {
     sums
 }
 
-fn grouped<S: Sums<1>>(group: &[usize], groups: usize, x: &[f64], row: impl Fn(f64) -> [f64; 1]) -> f64 {
+fn time_grouped_exact<S: ExactAggregate<1>>(group: &[usize], groups: usize, x: &[f64], row: impl Fn(f64) -> [f64; 1]) -> f64 {
     let mut sums = vec![S::default(); groups];
-    best(|| {
+    fastest_ns_per_row(|| {
         for (group, x) in group.iter().zip(x) {
             black_box(sums[*group].add(row(*x)));
         }
     })
 }
 
-fn plain(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
+fn grouped_sum(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
     let mut sums = vec![0.0; groups];
     for (group, x) in group.iter().zip(x) {
         sums[*group] += x;
@@ -115,7 +115,7 @@ fn plain(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
     sums
 }
 
-fn welfords(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
+fn grouped_welford(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
     let (mut n, mut mean, mut squares) = (vec![0u64; groups], vec![0.0; groups], vec![0.0; groups]);
     for (g, x) in group.iter().zip(x) {
         n[*g] += 1;
@@ -127,33 +127,41 @@ fn welfords(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
 }
 
 /// Measures the cost of evaluating a final result, and of serializing and merging the state of one group.
-fn evaluation(x: &[f64], y: &[f64]) {
-    let (mut total, mut spread, mut fit) = (Total::default(), Spread::default(), Fit::default());
+fn time_evaluation(x: &[f64], y: &[f64]) {
+    let (mut total, mut spread, mut fit) = (SumState::default(), VarianceState::default(), RegressionState::default());
     for i in 0..1000 {
         total.add([x[i]]);
         spread.add([x[i]]);
         fit.add([y[i], x[i]]);
     }
     let each = |time: f64| time * ROWS as f64;
-    println!("ns per result: sum {:.0}, mean {:.0}", each(best(|| total.sum())), each(best(|| total.mean())));
-    println!("  variance {:.0}, correlation {:.0}", each(best(|| spread.variance(true))), each(best(|| fit.correlation())));
+    println!(
+        "ns per result: sum {:.0}, mean {:.0}",
+        each(fastest_ns_per_row(|| total.sum())),
+        each(fastest_ns_per_row(|| total.mean()))
+    );
+    println!(
+        "  variance {:.0}, correlation {:.0}",
+        each(fastest_ns_per_row(|| spread.variance(true))),
+        each(fastest_ns_per_row(|| fit.correlation()))
+    );
     let (mut bytes, mut others) = (Vec::new(), Vec::new());
     total.write(&mut bytes);
     fit.write(&mut others);
-    let written = each(best(|| {
+    let written = each(fastest_ns_per_row(|| {
         bytes.clear();
         total.write(&mut bytes);
     }));
-    let merged = each(best(|| Total::default().merge_bytes(&bytes)));
+    let merged = each(fastest_ns_per_row(|| SumState::default().merge_bytes(&bytes)));
     println!(
         "state of a sum: {} bytes, written {written:.0} ns, merged {merged:.0} ns; of a correlation {} bytes",
         bytes.len(),
         others.len()
     );
-    println!("in memory: {} and {} bytes", size_of::<Total>(), size_of::<Fit>());
+    println!("in memory: {} and {} bytes", size_of::<SumState>(), size_of::<RegressionState>());
 }
 
-fn best<T>(mut pass: impl FnMut() -> T) -> f64 {
+fn fastest_ns_per_row<T>(mut pass: impl FnMut() -> T) -> f64 {
     let time = |_| {
         let start = Instant::now();
         black_box(pass());

@@ -14,10 +14,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 #[derive(Deserialize)]
-struct Head {
+struct FileHeader {
     algorithm: String,
     params: Value,
     train: usize,
@@ -25,13 +25,13 @@ struct Head {
     classes: Vec<String>,
 }
 
-fn column(values: Vec<f64>, is_numeric: bool) -> Column {
+fn column(values: Vec<f64>, is_numeric: bool) -> EncodedColumn {
     match is_numeric {
-        false => Column::Code(values.iter().map(|&x| if x.is_nan() { u32::MAX } else { x as u32 }).collect()),
+        false => EncodedColumn::Code(values.iter().map(|&x| if x.is_nan() { u32::MAX } else { x as u32 }).collect()),
         true if values.iter().all(|&x| x.is_nan() || f64::from(x as f32) == x) => {
-            Column::F32(values.iter().map(|&x| x as f32).collect())
+            EncodedColumn::F32(values.iter().map(|&x| x as f32).collect())
         }
-        true => Column::F64(values.into()),
+        true => EncodedColumn::F64(values.into()),
     }
 }
 
@@ -39,7 +39,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let path = std::env::args().nth(1).ok_or("missing argument: FILE")?;
     let text = std::fs::read_to_string(path)?;
     let (head, lines) = text.split_once('\n').ok_or("the first line of the file must be a JSON header")?;
-    let head: Head = serde_json::from_str(head)?;
+    let head: FileHeader = serde_json::from_str(head)?;
     let mut values = vec![Vec::new(); head.columns.len() + 1];
     for line in lines.lines() {
         for (column, cell) in values.iter_mut().zip(line.split(',')) {
@@ -52,8 +52,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Some(names) => FeatureKind::Slots { names: names.clone() },
         None => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
     };
-    let features = head.columns.iter().enumerate().map(|(j, names)| Feature { name: format!("x{j}"), kind: kind(names) });
-    let schema = Schema { features: features.collect(), classes: head.classes };
+    let features = head.columns.iter().enumerate().map(|(j, names)| EncodedFeature { name: format!("x{j}"), kind: kind(names) });
+    let schema = EncodedSchema { features: features.collect(), classes: head.classes };
     let shard = EncodedShard {
         rows,
         bounds: [0, head.train, head.train, rows],
@@ -71,7 +71,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let model: Model = serde_json::from_value(result["model"].clone())?;
     let predictions = model.predict(&schema, &shard, head.train..rows);
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    for row in predictions.chunks(model.outputs(&schema)) {
+    for row in predictions.chunks(model.output_count(&schema)) {
         let cells: Vec<String> = row.iter().map(f64::to_string).collect();
         writeln!(out, "{}", cells.join(","))?;
     }

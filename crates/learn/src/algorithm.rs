@@ -11,23 +11,23 @@ use crate::spill::{SectionReader, StateSection};
 
 /// A value that can be sent between processes. It is encoded with postcard, which is deterministic and preserves the
 /// bits of floats.
-pub trait Wire: Serialize + DeserializeOwned + Send + Sync + 'static {}
-impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Wire for T {}
+pub trait WireValue: Serialize + DeserializeOwned + Send + Sync + 'static {}
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> WireValue for T {}
 
 /// A partial result that can be merged with its neighbor in the reduction tree.
 ///
 /// Merging must be deterministic. It need not be commutative or associative, because the shape of the tree is fixed.
-pub trait Merge {
+pub trait MergeablePartial {
     /// Merges the right neighbor into `self`, which is the left one.
     fn merge(&mut self, right: Self);
 
     /// Converts the value to the form in which it is sent, without changing its meaning. It is called after the last
     /// local merge.
-    fn settle(&mut self) {}
+    fn prepare_to_send(&mut self) {}
 }
 
 /// Merges a partial into a total, or initializes the total with it.
-pub(crate) fn merge_into<P: Merge>(total: &mut Option<P>, partial: P) {
+pub(crate) fn merge_into<P: MergeablePartial>(total: &mut Option<P>, partial: P) {
     match total {
         Some(total) => total.merge(partial),
         None => *total = Some(partial),
@@ -35,7 +35,7 @@ pub(crate) fn merge_into<P: Merge>(total: &mut Option<P>, partial: P) {
 }
 
 /// Keeps the lexicographically smaller of two error messages, so that the result does not depend on merge order.
-pub(crate) fn keep_least(fault: &mut String, other: String) {
+pub(crate) fn keep_smallest_error(fault: &mut String, other: String) {
     if other < *fault {
         *fault = other;
     }
@@ -43,7 +43,7 @@ pub(crate) fn keep_least(fault: &mut String, other: String) {
 
 /// The outcome of updating an algorithm's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum AlgorithmProgress {
     /// Another step is needed.
     Continue,
     /// The state is final.
@@ -84,9 +84,9 @@ impl LearnError {
 
     /// Adds a suggested fix to a parameter error. Other errors are returned unchanged.
     #[must_use]
-    pub fn hint(mut self, words: impl Into<String>) -> Self {
+    pub fn hint(mut self, suggestion: impl Into<String>) -> Self {
         if let Self::Param { hint, .. } = &mut self {
-            *hint = Some(words.into());
+            *hint = Some(suggestion.into());
         }
         self
     }
@@ -94,7 +94,7 @@ impl LearnError {
 
 /// A scalar that tracks the progress of a run.
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Report {
+pub struct ProgressMetric {
     /// Name, such as `loss`.
     pub name: String,
     /// Value after this step.
@@ -103,7 +103,7 @@ pub struct Report {
 
 /// The strategy for merging the partials of a step into their total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exchange {
+pub enum MergeStrategy {
     /// Merge along the fixed reduction tree over shard indices. Floats need this, because their sum depends on the
     /// order.
     Tree,
@@ -112,37 +112,37 @@ pub enum Exchange {
 }
 
 /// A learner, statistic or metric, expressed as a sequence of map-reduce steps over shards.
-pub trait Algorithm: Send + Sync + 'static {
+pub trait DistributedAlgorithm: Send + Sync + 'static {
     /// The coordinator's state; its encoded form is a checkpoint. A field that is skipped during serialization must be
     /// recomputable, so that resuming from a checkpoint gives a bit-for-bit identical result.
-    type State: Wire;
+    type State: WireValue;
     /// The input of one step, apart from the broadcast variables. It is a function of the state, and should be small,
     /// because every worker receives it in every step.
-    type Message: Wire;
+    type StepInput: WireValue;
     /// A broadcast variable: an immutable value, such as bin edges or a finished tree. It is sent once to each worker,
     /// which caches it in decoded form. Use `()` if there are none.
-    type Chapter: Wire;
+    type BroadcastVariable: WireValue;
     /// The state that a worker keeps for each shard between steps. It is only a cache, and can be rebuilt from
     /// `Default`.
-    type Local: Default + Send + 'static;
+    type ShardState: Default + Send + 'static;
     /// The partial result of one or more shards.
-    type Partial: Merge + Wire;
+    type Partial: MergeablePartial + WireValue;
     /// The final result, such as a model, a data profile or a metric.
     type Output: Serialize + DeserializeOwned;
 
     /// Returns the state before the first step.
     fn start(&self) -> Result<Self::State, LearnError>;
     /// Returns the strategy for merging partials.
-    fn exchange(&self) -> Exchange {
-        Exchange::Tree
+    fn merge_strategy(&self) -> MergeStrategy {
+        MergeStrategy::Tree
     }
     /// Returns the algorithm itself if workers can merge its partials among themselves
     /// ([`crate::program::reduce_scatter`]).
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
     /// Returns the input that is sent to the workers for the next step.
-    fn message(&self, state: &Self::State) -> Self::Message;
+    fn step_input(&self, state: &Self::State) -> Self::StepInput;
     /// Returns the shards that can have a partial for an encoded step input, in ascending order; `None` means all of
     /// them. Workers skip the others, so a step over a few shards costs the same on any amount of data. The input is
     /// encoded so that an implementation can decode only its beginning. Only [`MergeStrategy::Tree`] uses this.
@@ -151,49 +151,56 @@ pub trait Algorithm: Send + Sync + 'static {
     }
     /// Returns a broadcast variable by index. The variables of a state are those from 0 up to the first `None`. Once a
     /// variable exists, it must be the same in every later state.
-    fn chapter(&self, _state: &Self::State, _index: usize) -> Option<Self::Chapter> {
+    fn broadcast_variable(&self, _state: &Self::State, _index: usize) -> Option<Self::BroadcastVariable> {
         None
     }
     /// Brings the shard state `local` up to date with a step input and its broadcast variables.
     ///
     /// This must be idempotent, and must work from an empty, an older or a newer shard state. The last case occurs when
     /// a coordinator resumes from a checkpoint and repeats steps that the workers have already run.
-    fn advance(&self, _message: &Self::Message, _chapters: &[Self::Chapter], _shard: &EncodedShard, _local: &mut Self::Local) {}
+    fn advance_shard_state(
+        &self,
+        _message: &Self::StepInput,
+        _chapters: &[Self::BroadcastVariable],
+        _shard: &EncodedShard,
+        _local: &mut Self::ShardState,
+    ) {
+    }
     /// Returns whether `advance_shard_state` and `partial` read the shard's columns. If not, the shard state replaces
     /// them, and the shard may be passed without its columns.
-    fn reads_columns(&self, _message: &Self::Message, _local: &Self::Local) -> bool {
+    fn reads_columns(&self, _message: &Self::StepInput, _local: &Self::ShardState) -> bool {
         true
     }
     /// Returns the approximate heap size of a shard state.
-    fn local_bytes(&self, _local: &Self::Local) -> usize {
+    fn shard_state_bytes(&self, _local: &Self::ShardState) -> usize {
         0
     }
     /// Returns the sections in which a worker spills a shard state that does not fit in memory. With `None`, the worker
     /// drops the state instead and `advance_shard_state` recomputes it.
-    fn save_local<'l>(&self, _local: &'l Self::Local) -> Option<Vec<StateSection<'l>>> {
+    fn save_shard_state<'l>(&self, _local: &'l Self::ShardState) -> Option<Vec<StateSection<'l>>> {
         None
     }
     /// Restores a shard state from the sections of [`DistributedAlgorithm::save_shard_state`].
-    fn load_local(&self, _sections: &mut SectionReader<'_>) -> Result<Self::Local, LearnError> {
-        Ok(Self::Local::default())
+    fn load_shard_state(&self, _sections: &mut SectionReader<'_>) -> Result<Self::ShardState, LearnError> {
+        Ok(Self::ShardState::default())
     }
     /// Computes the partial of a shard, or returns `None` if the shard has no relevant rows. It must be pure: calling
     /// it twice gives the same bytes.
     fn partial(
         &self,
-        message: &Self::Message,
-        chapters: &[Self::Chapter],
+        message: &Self::StepInput,
+        chapters: &[Self::BroadcastVariable],
         shard: &EncodedShard,
-        local: &Self::Local,
+        local: &Self::ShardState,
     ) -> Option<Self::Partial>;
     /// Adds the shard's partial to `total`. It is called only with [`MergeStrategy::Sum`], and must give the same total
     /// as merging the partials.
     fn accumulate(
         &self,
-        message: &Self::Message,
-        chapters: &[Self::Chapter],
+        message: &Self::StepInput,
+        chapters: &[Self::BroadcastVariable],
         shard: &EncodedShard,
-        local: &Self::Local,
+        local: &Self::ShardState,
         total: &mut Option<Self::Partial>,
     ) {
         let partial = self.partial(message, chapters, shard, local);
@@ -205,13 +212,13 @@ pub trait Algorithm: Send + Sync + 'static {
     }
     /// Returns the approximate size of this step's total, for callers that hold several totals at once. Returns 0 if
     /// the size is negligible.
-    fn sum_bytes(&self, _message: &Self::Message) -> usize {
+    fn estimate_total_bytes(&self, _message: &Self::StepInput) -> usize {
         0
     }
     /// Updates the state from the total of all shards, which is `None` if every shard was empty.
-    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError>;
+    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError>;
     /// Returns the progress metrics after an update.
-    fn report(&self, _state: &Self::State) -> Vec<Report> {
+    fn report(&self, _state: &Self::State) -> Vec<ProgressMetric> {
         Vec::new()
     }
     /// Converts the final state into the result.

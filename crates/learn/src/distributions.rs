@@ -6,7 +6,7 @@
 use crate::math::{exp, ln, log1p};
 
 /// The maximum number of terms of a series or continued fraction. It suffices for a million degrees of freedom.
-const MOST_TERMS: u32 = 100_000;
+const MAX_TERMS: u32 = 100_000;
 /// Replaces 0 in a continued fraction, to avoid division by zero.
 const TINY: f64 = 1e-300;
 
@@ -47,7 +47,7 @@ pub fn upper_gamma(a: f64, x: f64) -> f64 {
     if x < a + 1.0 {
         // Series expansion (DLMF 8.7.1).
         let (mut term, mut sum, mut n) = (1.0 / a, 1.0 / a, a);
-        for _ in 0..MOST_TERMS {
+        for _ in 0..MAX_TERMS {
             n += 1.0;
             term *= x / n;
             sum += term;
@@ -55,26 +55,26 @@ pub fn upper_gamma(a: f64, x: f64) -> f64 {
                 break;
             }
         }
-        return share(1.0 - scale * sum);
+        return clamp_probability(1.0 - scale * sum);
     }
     // Continued fraction (DLMF 8.9.2), evaluated with Lentz's method.
     let mut b = x + 1.0 - a;
     let mut c = 1.0 / TINY;
     let mut d = 1.0 / b;
     let mut h = d;
-    for i in 1..MOST_TERMS {
+    for i in 1..MAX_TERMS {
         let i = f64::from(i);
         let an = -i * (i - a);
         b += 2.0;
-        d = 1.0 / not_zero(an * d + b);
-        c = not_zero(b + an / c);
+        d = 1.0 / avoid_zero(an * d + b);
+        c = avoid_zero(b + an / c);
         let step = d * c;
         h *= step;
         if (step - 1.0).abs() < f64::EPSILON {
             break;
         }
     }
-    share(scale * h)
+    clamp_probability(scale * h)
 }
 
 /// Returns I_x(a, b), the regularized incomplete beta function, for a, b > 0 and x from 0 to 1 (DLMF 8.17.2).
@@ -84,26 +84,26 @@ pub fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     }
     let front = exp(ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b) + a * ln(x) + b * log1p(-x));
     if x < (a + 1.0) / (a + b + 2.0) {
-        share(front * beta_fraction(a, b, x) / a)
+        clamp_probability(front * beta_fraction(a, b, x) / a)
     } else {
-        share(1.0 - front * beta_fraction(b, a, 1.0 - x) / b)
+        clamp_probability(1.0 - front * beta_fraction(b, a, 1.0 - x) / b)
     }
 }
 
 /// Evaluates the continued fraction of the incomplete beta function (DLMF 8.17.22) with Lentz's method.
 fn beta_fraction(a: f64, b: f64, x: f64) -> f64 {
     let mut c = 1.0;
-    let mut d = 1.0 / not_zero(1.0 - (a + b) * x / (a + 1.0));
+    let mut d = 1.0 / avoid_zero(1.0 - (a + b) * x / (a + 1.0));
     let mut h = d;
-    for m in 1..MOST_TERMS {
+    for m in 1..MAX_TERMS {
         let m = f64::from(m);
         let mut step = 1.0;
         for an in [
             m * (b - m) * x / ((a + 2.0 * m - 1.0) * (a + 2.0 * m)),
             -(a + m) * (a + b + m) * x / ((a + 2.0 * m) * (a + 2.0 * m + 1.0)),
         ] {
-            d = 1.0 / not_zero(1.0 + an * d);
-            c = not_zero(1.0 + an / c);
+            d = 1.0 / avoid_zero(1.0 + an * d);
+            c = avoid_zero(1.0 + an / c);
             step = d * c;
             h *= step;
         }
@@ -114,22 +114,22 @@ fn beta_fraction(a: f64, b: f64, x: f64) -> f64 {
     h
 }
 
-fn not_zero(x: f64) -> f64 {
+fn avoid_zero(x: f64) -> f64 {
     if x.abs() < TINY { TINY } else { x }
 }
 
 /// Clamps a probability to [0, 1], which it may have left through rounding.
-fn share(x: f64) -> f64 {
+fn clamp_probability(x: f64) -> f64 {
     x.clamp(0.0, 1.0)
 }
 
 /// Returns the survival function P(X > x) of the χ² distribution with `df` degrees of freedom.
-pub fn chi_squared_above(x: f64, df: f64) -> f64 {
+pub fn chi_squared_survival(x: f64, df: f64) -> f64 {
     if x.is_nan() || df <= 0.0 { f64::NAN } else { upper_gamma(df / 2.0, x / 2.0) }
 }
 
 /// Returns the survival function P(X > x) of the F distribution.
-pub fn f_above(x: f64, df1: f64, df2: f64) -> f64 {
+pub fn f_survival(x: f64, df1: f64, df2: f64) -> f64 {
     if x.is_nan() || df1 <= 0.0 || df2 <= 0.0 {
         return f64::NAN;
     }
@@ -137,7 +137,7 @@ pub fn f_above(x: f64, df1: f64, df2: f64) -> f64 {
 }
 
 /// Returns the two-sided p-value P(|T| > |t|) of Student's t distribution.
-pub fn t_beyond(t: f64, df: f64) -> f64 {
+pub fn t_two_sided_p_value(t: f64, df: f64) -> f64 {
     if t.is_nan() || df <= 0.0 {
         return f64::NAN;
     }
@@ -145,7 +145,7 @@ pub fn t_beyond(t: f64, df: f64) -> f64 {
 }
 
 /// Returns the cumulative distribution function of the standard normal distribution.
-pub fn normal_below(z: f64) -> f64 {
+pub fn normal_cdf(z: f64) -> f64 {
     if z.is_nan() {
         return z;
     }
@@ -238,7 +238,7 @@ pub fn normal_quantile(p: f64) -> f64 {
 
 /// Returns the survival function of the Kolmogorov distribution, which is the limit of √n times the Kolmogorov-Smirnov
 /// statistic (Smirnov 1948).
-pub fn kolmogorov_above(x: f64) -> f64 {
+pub fn kolmogorov_survival(x: f64) -> f64 {
     if x.is_nan() {
         return x;
     }
@@ -255,21 +255,21 @@ pub fn kolmogorov_above(x: f64) -> f64 {
             break;
         }
     }
-    share(2.0 * sum)
+    clamp_probability(2.0 * sum)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn close(found: f64, expected: f64) {
+    fn assert_close(found: f64, expected: f64) {
         let scale = expected.abs().max(1e-300);
         // ln Γ(10⁶) is only accurate to eight decimal places.
         assert!((found - expected).abs() <= 2e-8 * scale, "{found:e} is not {expected:e}");
     }
 
     #[test]
-    fn values_are_those_of_scipy() {
+    fn distribution_functions_match_scipy() {
         // SciPy 1.17: special.gammaln, stats.chi2.sf, f.sf, 2 * t.sf, norm.cdf, norm.ppf, special.kolmogorov
         for (x, expected) in [
             (0.1, 2.252712651734206),
@@ -279,7 +279,7 @@ mod tests {
             (171.0, 706.5730622457875),
             (1000000.0, 12815504.569147611),
         ] {
-            close(ln_gamma(x), expected);
+            assert_close(ln_gamma(x), expected);
         }
         for (x, expected) in [
             (0.1, 0.9918374237318764),
@@ -287,21 +287,21 @@ mod tests {
             (14.1429, 0.002716955227919728),
             (200.0, 4.218541107192018e-43),
         ] {
-            close(chi_squared_above(x, 3.0), expected);
+            assert_close(chi_squared_survival(x, 3.0), expected);
         }
         for (x, expected) in [(900.0, 0.9892827619087102), (1100.0, 0.014614408126295192)] {
-            close(chi_squared_above(x, 1000.0), expected);
+            assert_close(chi_squared_survival(x, 1000.0), expected);
         }
         for (x, expected) in
             [(0.01, 0.9900580750430654), (1.0, 0.39656945660396603), (8.5, 0.005019951125957954), (300.0, 5.6830168459916284e-11)]
         {
-            close(f_above(x, 2.0, 12.0), expected);
+            assert_close(f_survival(x, 2.0, 12.0), expected);
         }
         for (x, expected) in [(0.5, 0.4795002869586557), (4.0, 0.04550053385131924), (40.0, 2.5406949007254186e-10)] {
-            close(f_above(x, 1.0, 1e6), expected);
+            assert_close(f_survival(x, 1.0, 1e6), expected);
         }
         for (x, expected) in [(-2.5, 0.04099221858575289), (0.3, 0.7728900504021342), (12.0, 6.358310378185098e-06)] {
-            close(t_beyond(x, 7.0), expected);
+            assert_close(t_two_sided_p_value(x, 7.0), expected);
         }
         for (x, expected) in [
             (-8.0, 6.22096057427174e-16),
@@ -310,7 +310,7 @@ mod tests {
             (0.5, 0.6914624612740131),
             (3.0, 0.9986501019683699),
         ] {
-            close(normal_below(x), expected);
+            assert_close(normal_cdf(x), expected);
         }
         for (x, expected) in [
             (1e-20, -9.262340089798409),
@@ -319,15 +319,17 @@ mod tests {
             (0.975, 1.959963984540054),
             (0.999999, 4.753424308817087),
         ] {
-            close(normal_quantile(x), expected);
+            assert_close(normal_quantile(x), expected);
         }
         for (x, expected) in
             [(0.3, 0.9999906941986655), (0.8, 0.5441424115741981), (1.36, 0.049485876755377876), (3.0, 3.045995948942526e-08)]
         {
-            close(kolmogorov_above(x), expected);
+            assert_close(kolmogorov_survival(x), expected);
         }
         assert!(
-            normal_quantile(0.0) == f64::NEG_INFINITY && normal_quantile(1.5).is_nan() && f_above(f64::INFINITY, 1.0, 5.0) == 0.0
+            normal_quantile(0.0) == f64::NEG_INFINITY
+                && normal_quantile(1.5).is_nan()
+                && f_survival(f64::INFINITY, 1.0, 5.0) == 0.0
         );
     }
 }

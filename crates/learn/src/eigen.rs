@@ -3,12 +3,12 @@
 //! The one-sided Jacobi method (Hestenes 1958) rotates pairs of rows until all rows are orthogonal. For a symmetric
 //! positive semidefinite matrix, the resulting rows are the eigenvectors and their norms are the eigenvalues.
 
-use crate::linalg::Symmetric;
+use crate::linalg::SymmetricMatrix;
 
 /// The maximum number of sweeps over all pairs of rows. About ten are usually enough.
-const MOST_SWEEPS: u32 = 60;
+const MAX_SWEEPS: u32 = 60;
 /// Two rows count as orthogonal if the magnitude of their cosine is at most this value.
-const ORTHOGONAL: f64 = 1e-15;
+const ORTHOGONALITY_TOLERANCE: f64 = 1e-15;
 /// The number of independent accumulators in a dot product.
 const LANES: usize = 8;
 
@@ -16,18 +16,18 @@ const LANES: usize = 8;
 ///
 /// Each eigenvector has unit length, and its entry of largest magnitude is positive. An eigenvalue that is zero within
 /// rounding error gets a zero vector.
-pub fn eigen(matrix: &Symmetric) -> Vec<(f64, Vec<f64>)> {
+pub fn eigendecompose(matrix: &SymmetricMatrix) -> Vec<(f64, Vec<f64>)> {
     let size = matrix.size();
     let mut rows: Vec<Vec<f64>> = (0..size).map(|i| (0..size).map(|j| matrix.at(i, j)).collect()).collect();
-    for _ in 0..MOST_SWEEPS {
-        let mut turned = false;
+    for _ in 0..MAX_SWEEPS {
+        let mut rotated = false;
         for q in 1..size {
             let (before, from) = rows.split_at_mut(q);
             for p in before {
-                turned |= turn(p, &mut from[0]);
+                rotated |= rotate_rows(p, &mut from[0]);
             }
         }
-        if !turned {
+        if !rotated {
             break;
         }
     }
@@ -49,9 +49,9 @@ pub fn eigen(matrix: &Symmetric) -> Vec<(f64, Vec<f64>)> {
 }
 
 /// Applies a Jacobi rotation that makes two rows orthogonal. Returns false if they already were.
-fn turn(p: &mut [f64], q: &mut [f64]) -> bool {
+fn rotate_rows(p: &mut [f64], q: &mut [f64]) -> bool {
     let (a, b, c) = (dot(p, p), dot(q, q), dot(p, q));
-    if c == 0.0 || c.abs() <= ORTHOGONAL * (a * b).sqrt() {
+    if c == 0.0 || c.abs() <= ORTHOGONALITY_TOLERANCE * (a * b).sqrt() {
         return false;
     }
     let zeta = (b - a) / (2.0 * c);
@@ -87,24 +87,24 @@ fn dot(a: &[f64], b: &[f64]) -> f64 {
 mod tests {
     use super::*;
 
-    fn close(a: f64, b: f64) {
+    fn assert_close(a: f64, b: f64) {
         assert!((a - b).abs() < 1e-12, "{a} is not {b}");
     }
 
     #[test]
-    fn vectors_are_turned_into_multiples_of_themselves() {
+    fn eigenpairs_satisfy_the_eigenvalue_equation() {
         // A'A of 40 rows and 12 columns, the last of which is the sum of the first two.
         let value = |i: usize, j: usize| (((i * 7 + j * 13 + i * j * 3) % 23) as f64 - 11.0) / 7.0;
         let column = |i: usize, j: usize| if j == 11 { value(i, 0) + value(i, 1) } else { value(i, j) };
         let product = |a: usize, b: usize| (0..40).map(|i| column(i, a) * column(i, b)).sum::<f64>();
         let packed = (0..12).flat_map(|a| (a..12).map(move |b| (a, b))).map(|(a, b)| product(a, b)).collect();
-        let matrix = Symmetric::new(12, packed);
-        let found = eigen(&matrix);
+        let matrix = SymmetricMatrix::new(12, packed);
+        let found = eigendecompose(&matrix);
         assert!(found.windows(2).all(|pair| pair[0].0 >= pair[1].0));
         for (value, vector) in &found[..11] {
-            close(dot(vector, vector), 1.0);
-            for (turned, x) in matrix.times(vector).iter().zip(vector) {
-                assert!((turned - value * x).abs() < 1e-11 * found[0].0, "{turned} is not {value} · {x}");
+            assert_close(dot(vector, vector), 1.0);
+            for (transformed, x) in matrix.multiply_vector(vector).iter().zip(vector) {
+                assert!((transformed - value * x).abs() < 1e-11 * found[0].0, "{transformed} is not {value} · {x}");
             }
         }
         let trace: f64 = (0..12).map(|i| matrix.at(i, i)).sum();
@@ -113,15 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn a_two_by_two_matrix_by_hand() {
+    fn two_by_two_matrix_has_the_known_eigenpairs() {
         // Eigenvalues 3 and 1 with (1, 1) and (1, −1).
-        let found = eigen(&Symmetric::new(2, vec![2.0, 1.0, 2.0]));
+        let found = eigendecompose(&SymmetricMatrix::new(2, vec![2.0, 1.0, 2.0]));
         let root = 0.5_f64.sqrt();
-        close(found[0].0, 3.0);
-        close(found[1].0, 1.0);
-        close(found[0].1[0], root);
-        close(found[0].1[1], root);
-        close(found[1].1[0] * found[1].1[1], -0.5);
-        assert_eq!(eigen(&Symmetric::new(1, vec![0.0])), [(0.0, vec![0.0])]);
+        assert_close(found[0].0, 3.0);
+        assert_close(found[1].0, 1.0);
+        assert_close(found[0].1[0], root);
+        assert_close(found[0].1[1], root);
+        assert_close(found[1].1[0] * found[1].1[1], -0.5);
+        assert_eq!(eigendecompose(&SymmetricMatrix::new(1, vec![0.0])), [(0.0, vec![0.0])]);
     }
 }

@@ -8,9 +8,9 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::philox::Stream;
+use crate::philox::RandomStream;
 pub use crate::philox::uniform;
-use crate::shard::Segment;
+use crate::shard::DataSplit;
 
 mod tag {
     pub const NULL: u8 = 0;
@@ -68,39 +68,39 @@ impl ValueHasher {
     /// Appends a signed integer of any width.
     #[inline]
     pub fn i64(&mut self, value: i64) {
-        self.word(tag::INTEGER, value.to_le_bytes());
+        self.append_word(tag::INTEGER, value.to_le_bytes());
     }
 
     /// Appends an unsigned integer of any width. Values that fit in an `i64` hash like the signed integer.
     pub fn u64(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(signed) => self.i64(signed),
-            Err(_) => self.word(tag::UNSIGNED, value.to_le_bytes()),
+            Err(_) => self.append_word(tag::UNSIGNED, value.to_le_bytes()),
         }
     }
 
     /// Appends the bits of a float of any width, after applying [`canonical_f64`].
     #[inline]
     pub fn f64(&mut self, value: f64) {
-        self.word(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
+        self.append_word(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
     }
 
     /// Appends a string or binary value of any type: its length as a `u64`, then its bytes.
     pub fn bytes(&mut self, value: &[u8]) {
-        self.word(tag::BYTES, (value.len() as u64).to_le_bytes());
+        self.append_word(tag::BYTES, (value.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(value);
     }
 
     /// Appends a timestamp of any unit and time zone, given as nanoseconds since the Unix epoch.
     #[inline]
     pub fn timestamp_ns(&mut self, value: i64) {
-        self.word(tag::TIMESTAMP, value.to_le_bytes());
+        self.append_word(tag::TIMESTAMP, value.to_le_bytes());
     }
 
     /// Appends a date, given as days since the Unix epoch.
     #[inline]
     pub fn date(&mut self, days: i64) {
-        self.word(tag::DATE, days.to_le_bytes());
+        self.append_word(tag::DATE, days.to_le_bytes());
     }
 
     /// Appends the decimal `unscaled * 10^-scale`. The scale is part of the type, so 1.5 and 1.50 hash differently.
@@ -130,7 +130,7 @@ impl ValueHasher {
     }
 
     #[inline]
-    fn word(&mut self, tag: u8, bytes: [u8; 8]) {
+    fn append_word(&mut self, tag: u8, bytes: [u8; 8]) {
         let mut all = [tag; 9];
         all[1..].copy_from_slice(&bytes);
         self.buffer.extend_from_slice(&all);
@@ -139,12 +139,12 @@ impl ValueHasher {
 
 /// Computes the physical row ids of one file without allocating per row.
 #[derive(Debug, Clone)]
-pub struct FileRows {
+pub struct FileRowIds {
     hasher: ValueHasher,
     prefix: usize,
 }
 
-impl FileRows {
+impl FileRowIds {
     /// Creates the id generator for the file at `relative_path` under the table's root.
     pub fn new(table: &str, relative_path: &str) -> Self {
         let mut hasher = ValueHasher { buffer: vec![tag::PHYSICAL_ROW] };
@@ -165,7 +165,7 @@ impl FileRows {
 /// Returns the id of a pass-through row (one that is read directly from its source file) when no key is declared. It
 /// hashes the table name, the path under the table's root and the row's position in the file.
 pub fn physical_row_id(table: &str, relative_path: &str, row_number: u64) -> u128 {
-    FileRows::new(table, relative_path).row_id(row_number)
+    FileRowIds::new(table, relative_path).row_id(row_number)
 }
 
 /// Returns the id of a materialized row when no key is declared. It hashes the content hash and `occurrence`, the
@@ -179,8 +179,8 @@ pub fn content_row_id(content_hash: u128, occurrence: u64) -> u128 {
 
 /// Returns 64 random bits for a row and a purpose, from Philox with the row id as counter and (seed, purpose, 0, 0) as
 /// key. For many rows, create the stream once instead.
-pub fn salted(row_id: u128, purpose: &str, seed: u64) -> u64 {
-    Stream::new(seed, purpose, 0, 0).bits(row_id)
+pub fn salted_bits(row_id: u128, purpose: &str, seed: u64) -> u64 {
+    RandomStream::new(seed, purpose, 0, 0).bits(row_id)
 }
 
 /// A random train/validation/test split, by thresholds on 64 salted bits per row.
@@ -190,7 +190,7 @@ pub fn salted(row_id: u128, purpose: &str, seed: u64) -> u64 {
 /// range comes first, so changing the validation fraction does not change the test rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RandomSplit {
-    stream: Stream,
+    stream: RandomStream,
     test: u128,
     validation: u128,
 }
@@ -201,21 +201,21 @@ impl RandomSplit {
         const RANGE: f64 = 18_446_744_073_709_551_616.0;
         // The product with a power of two is exact and the cast takes the floor (and a NaN as 0).
         let (test, validation) = ((test * RANGE) as u128, (validation * RANGE) as u128);
-        Self { stream: Stream::new(seed, "split", 0, 0), test, validation: test.saturating_add(validation) }
+        Self { stream: RandomStream::new(seed, "split", 0, 0), test, validation: test.saturating_add(validation) }
     }
 
     /// Returns the data split that a row belongs to.
-    pub fn segment(&self, row_id: u128) -> Segment {
+    pub fn segment(&self, row_id: u128) -> DataSplit {
         if self.validation == 0 {
-            return Segment::Train;
+            return DataSplit::Train;
         }
         let bits = u128::from(self.stream.bits(row_id));
         if bits < self.test {
-            Segment::Test
+            DataSplit::Test
         } else if bits < self.validation {
-            Segment::Validation
+            DataSplit::Validation
         } else {
-            Segment::Train
+            DataSplit::Train
         }
     }
 }
@@ -223,19 +223,19 @@ impl RandomSplit {
 /// Random assignment of rows to folds of roughly equal size. A row is in fold ⌊u · folds / 2⁶⁴⌋, where u is its salted
 /// bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Folds {
-    stream: Stream,
+pub struct RandomFolds {
+    stream: RandomStream,
     folds: u32,
 }
 
-impl Folds {
+impl RandomFolds {
     /// Creates an assignment to `folds` folds from a seed and a purpose.
     pub fn new(seed: u64, purpose: &str, folds: u32) -> Self {
-        Self { stream: Stream::new(seed, purpose, 0, 0), folds }
+        Self { stream: RandomStream::new(seed, purpose, 0, 0), folds }
     }
 
     /// Returns the fold of a row.
-    pub fn of(&self, row_id: u128) -> u32 {
+    pub fn fold_of(&self, row_id: u128) -> u32 {
         ((u128::from(self.stream.bits(row_id)) * u128::from(self.folds)) >> 64) as u32
     }
 }
@@ -248,33 +248,33 @@ pub fn time_id(ns: i64) -> u128 {
 
 /// An assignment of rows to folds, either at random or by time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Parts {
+pub enum FoldAssignment {
     /// Folds are assigned at random, based on the row id.
-    Drawn(Folds),
+    Random(RandomFolds),
     /// Row ids are timestamps ([`time_id`]), and each of these boundaries starts a new fold.
-    Since(Vec<u128>),
+    ByTime(Vec<u128>),
 }
 
-impl Parts {
+impl FoldAssignment {
     /// Creates one fold for each of the ascending timestamps `cuts`, plus one for the rows before the first. If `cuts`
     /// is empty, creates `folds` random folds.
     pub fn new(seed: u64, purpose: &str, folds: u32, cuts: &[i64]) -> Self {
         match cuts {
-            [] => Parts::Drawn(Folds::new(seed, purpose, folds)),
-            cuts => Parts::Since(cuts.iter().map(|ns| time_id(*ns)).collect()),
+            [] => FoldAssignment::Random(RandomFolds::new(seed, purpose, folds)),
+            cuts => FoldAssignment::ByTime(cuts.iter().map(|ns| time_id(*ns)).collect()),
         }
     }
 
     /// Returns the fold of a row.
-    pub fn of(&self, row_id: u128) -> u32 {
+    pub fn fold_of(&self, row_id: u128) -> u32 {
         match self {
-            Parts::Drawn(folds) => folds.of(row_id),
-            Parts::Since(cuts) => cuts.partition_point(|cut| *cut <= row_id) as u32,
+            FoldAssignment::Random(folds) => folds.fold_of(row_id),
+            FoldAssignment::ByTime(cuts) => cuts.partition_point(|cut| *cut <= row_id) as u32,
         }
     }
 }
 
 /// Returns the data split of a row in a [`RandomSplit`]. For many rows, create the split once instead.
-pub fn segment_of(row_id: u128, seed: u64, test: f64, validation: f64) -> Segment {
+pub fn segment_of(row_id: u128, seed: u64, test: f64, validation: f64) -> DataSplit {
     RandomSplit::new(seed, test, validation).segment(row_id)
 }

@@ -9,12 +9,12 @@ use crate::math::{two_product, two_sum};
 
 /// A symmetric matrix, stored as its upper triangle in row-major order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Symmetric {
+pub struct SymmetricMatrix {
     size: usize,
     packed: Vec<f64>,
 }
 
-impl Symmetric {
+impl SymmetricMatrix {
     /// Creates a matrix from its packed upper triangle.
     ///
     /// # Panics
@@ -51,7 +51,7 @@ impl Symmetric {
     }
 
     /// Adds the rank-one update factor · x xᵀ.
-    pub fn add_square(&mut self, x: &[f64], factor: f64) {
+    pub fn add_outer_product(&mut self, x: &[f64], factor: f64) {
         let products = x.iter().enumerate().flat_map(|(i, a)| x[i..].iter().map(move |b| factor * a * b));
         self.packed.iter_mut().zip(products).for_each(|(element, product)| *element += product);
     }
@@ -62,19 +62,19 @@ impl Symmetric {
     }
 
     /// Returns the matrix without its first row and column.
-    pub fn without_first(&self) -> Symmetric {
-        Symmetric { size: self.size - 1, packed: self.packed[self.size..].to_vec() }
+    pub fn without_first(&self) -> SymmetricMatrix {
+        SymmetricMatrix { size: self.size - 1, packed: self.packed[self.size..].to_vec() }
     }
 
     /// Returns the submatrix of the rows and columns in `keep`, in that order.
-    pub fn select(&self, keep: &[usize]) -> Symmetric {
+    pub fn select(&self, keep: &[usize]) -> SymmetricMatrix {
         let rows = keep.iter().enumerate();
         let packed = rows.flat_map(|(a, &i)| keep[a..].iter().map(move |&j| self.at(i, j))).collect();
-        Symmetric { size: keep.len(), packed }
+        SymmetricMatrix { size: keep.len(), packed }
     }
 
     /// Returns the matrix-vector product A · x.
-    pub fn times(&self, x: &[f64]) -> Vec<f64> {
+    pub fn multiply_vector(&self, x: &[f64]) -> Vec<f64> {
         (0..self.size).map(|i| (0..self.size).fold(0.0, |sum, j| sum + self.at(i, j) * x[j])).collect()
     }
 
@@ -96,8 +96,8 @@ impl Symmetric {
 
 /// The Cholesky factorization A = L L' over the columns that are linearly independent of earlier columns.
 #[derive(Debug, Clone)]
-pub struct Cholesky {
-    matrix: Symmetric,
+pub struct CholeskyFactorization {
+    matrix: SymmetricMatrix,
     /// Lower triangle, row-major, full storage; rows of dependent columns are 0.
     lower: Vec<f64>,
     /// For each column, true if it is linearly dependent on earlier columns within its tolerance.
@@ -107,10 +107,10 @@ pub struct Cholesky {
     pub smallest_pivot: f64,
 }
 
-impl Cholesky {
+impl CholeskyFactorization {
     /// Factorizes the matrix in column order. Column j counts as dependent if its pivot is at most `tolerance(j)` times
     /// its diagonal element.
-    pub fn new(matrix: Symmetric, tolerance: impl Fn(usize) -> f64) -> Self {
+    pub fn new(matrix: SymmetricMatrix, tolerance: impl Fn(usize) -> f64) -> Self {
         let n = matrix.size();
         let mut lower = vec![0.0; n * n];
         let mut dependent = vec![false; n];
@@ -169,10 +169,13 @@ mod tests {
     use super::*;
 
     /// Returns the Gram matrix of the columns.
-    fn gram(columns: &[Vec<f64>]) -> Symmetric {
+    fn gram(columns: &[Vec<f64>]) -> SymmetricMatrix {
         let n = columns.len();
         let dot = |a: &[f64], b: &[f64]| a.iter().zip(b).map(|(a, b)| a * b).sum::<f64>();
-        Symmetric::new(n, (0..n).flat_map(|i| (i..n).map(move |j| (i, j))).map(|(i, j)| dot(&columns[i], &columns[j])).collect())
+        SymmetricMatrix::new(
+            n,
+            (0..n).flat_map(|i| (i..n).map(move |j| (i, j))).map(|(i, j)| dot(&columns[i], &columns[j])).collect(),
+        )
     }
 
     #[test]
@@ -180,9 +183,9 @@ mod tests {
         // The Hilbert matrix of size 7 (condition number 5e8), scaled to integers so that it is exact.
         let n = 7;
         let packed = (0..n).flat_map(|i| (i..n).map(move |j| 360_360.0 / (i + j + 1) as f64)).collect();
-        let a = Symmetric::new(n, packed);
+        let a = SymmetricMatrix::new(n, packed);
         let want: Vec<f64> = (0..n).map(|i| i as f64 - 2.5).collect();
-        let x = Cholesky::new(a.clone(), |_| 1e-15).solve(&a.times(&want));
+        let x = CholeskyFactorization::new(a.clone(), |_| 1e-15).solve(&a.multiply_vector(&want));
         assert!(x.iter().zip(&want).all(|(a, b)| (a - b).abs() < 1e-6), "{x:?}");
     }
 
@@ -193,8 +196,8 @@ mod tests {
         let sum = a.iter().zip(&b).map(|(a, b)| 2.0 * a - b / 3.0).collect();
         let zero = vec![0.0; 20];
         let matrix = gram(&[a, b, sum, zero]);
-        let right = matrix.times(&[1.5, -2.0, 0.0, 0.0]);
-        let factor = Cholesky::new(matrix, |_| 1e-11);
+        let right = matrix.multiply_vector(&[1.5, -2.0, 0.0, 0.0]);
+        let factor = CholeskyFactorization::new(matrix, |_| 1e-11);
         assert_eq!(factor.dependent, [false, false, true, true]);
         let x = factor.solve(&right);
         assert!((x[0] - 1.5).abs() < 1e-12 && (x[1] + 2.0).abs() < 1e-12 && x[2..] == [0.0, 0.0], "{x:?}");
@@ -202,9 +205,9 @@ mod tests {
 
     #[test]
     fn selection_keeps_elements() {
-        let a = Symmetric::new(3, vec![1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
+        let a = SymmetricMatrix::new(3, vec![1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
         assert_eq!(a.at(2, 1), 5.0);
-        assert_eq!(a.select(&[0, 2]), Symmetric::new(2, vec![1.0, 3.0, 6.0]));
-        assert_eq!(a.without_first(), Symmetric::new(2, vec![4.0, 5.0, 6.0]));
+        assert_eq!(a.select(&[0, 2]), SymmetricMatrix::new(2, vec![1.0, 3.0, 6.0]));
+        assert_eq!(a.without_first(), SymmetricMatrix::new(2, vec![4.0, 5.0, 6.0]));
     }
 }

@@ -11,20 +11,20 @@
 //! functions in the submodules. These bounds hold over the full range, including subnormals, and
 //! `crates/learn/tests/math_golden.rs` checks them.
 
-mod circular;
-mod double;
+mod cube_root;
+mod double_double;
 mod hyperbolic;
-mod inverse;
+mod inverse_trigonometric;
 mod logarithm;
-mod quarter;
-mod root;
+mod range_reduction;
 mod series;
+mod trigonometric;
 
-pub use circular::{cos, cot, sin, tan};
+pub use cube_root::cbrt;
 pub use hyperbolic::{cosh, sinh, tanh};
-pub use inverse::{acos, asin, atan, atan2};
+pub use inverse_trigonometric::{acos, asin, atan, atan2};
 pub use logarithm::{acosh, asinh, atanh, log, log2, log10};
-pub use root::cbrt;
+pub use trigonometric::{cos, cot, sin, tan};
 
 /// High part of ln 2: its last 32 bits are zero, so that `k · LN2_HI` is exact for |k| < 2^20.
 const LN2_HI: f64 = f64::from_bits(0x3fe6_2e42_fee0_0000);
@@ -54,14 +54,14 @@ fn select(condition: bool, a: f64, b: f64) -> f64 {
 
 /// Returns 2^n for an integer `n` in [−1022, 1023] by constructing the exponent bits.
 #[inline(always)]
-fn exp2_whole(n: f64) -> f64 {
+fn exp2_int(n: f64) -> f64 {
     // ROUND + 1023 + n holds the biased exponent in its low bits; the shift drops everything above.
     f64::from_bits((n + (ROUND + 1023.0)).to_bits() << 52)
 }
 
 /// Returns (n, hi, lo) such that x = n · ln 2 + hi − lo, where n is an integer and |hi − lo| <= ln 2 / 2.
 #[inline(always)]
-fn reduce(x: f64) -> (f64, f64, f64) {
+fn reduce_ln2(x: f64) -> (f64, f64, f64) {
     let n = (x * LOG2_E + ROUND) - ROUND;
     (n, x - n * LN2_HI, n * LN2_LO)
 }
@@ -93,21 +93,21 @@ pub fn exp(x: f64) -> f64 {
 fn exp_sum(x: f64, low: f64) -> f64 {
     let x = select(x > 710.0, 710.0, x);
     let x = select(x < -746.0, -746.0, x);
-    let (n, hi, lo) = reduce(x);
+    let (n, hi, lo) = reduce_ln2(x);
     let lo = lo - low;
     let y = 1.0 + (hi + (exp_tail(hi - lo) - lo));
     // Apply 2^n as two factors, so that neither overflows or underflows before the result does.
     let half = (n * 0.5 + ROUND) - ROUND;
-    y * exp2_whole(half) * exp2_whole(n - half)
+    y * exp2_int(half) * exp2_int(n - half)
 }
 
 /// e^x − 1, accurate near 0.
 #[inline(always)]
 pub fn expm1(x: f64) -> f64 {
     let clamped = select(x < -60.0, -60.0, select(x > 50.0, 50.0, x));
-    let (n, hi, lo) = reduce(clamped);
+    let (n, hi, lo) = reduce_ln2(clamped);
     let q = hi + (exp_tail(hi - lo) - lo);
-    let scale = exp2_whole(n);
+    let scale = exp2_int(n);
     let near = scale * q + (scale - 1.0);
     let y = select(x > 50.0, exp(x), near);
     select(x == 0.0, x, y)
@@ -115,7 +115,7 @@ pub fn expm1(x: f64) -> f64 {
 
 /// Returns (k, m) such that x = 2^k · m with m in [sqrt(1/2), sqrt(2)). `x` must be positive and normal.
 #[inline(always)]
-fn split(x: f64) -> (f64, f64) {
+fn split_exponent(x: f64) -> (f64, f64) {
     let shifted = x.to_bits().wrapping_add(ONE_BITS - SQRT_HALF_BITS);
     let k = f64::from_bits(TWO52_BITS | (shifted >> 52)) - (TWO52 + 1023.0);
     (k, f64::from_bits((shifted & MANTISSA) + SQRT_HALF_BITS))
@@ -138,7 +138,7 @@ fn log_tail(s: f64) -> f64 {
 #[inline(always)]
 pub fn ln(x: f64) -> f64 {
     let tiny = x < f64::MIN_POSITIVE;
-    let (k, m) = split(select(tiny, x * TWO54, x));
+    let (k, m) = split_exponent(select(tiny, x * TWO54, x));
     let k = k - select(tiny, 54.0, 0.0);
     let f = m - 1.0;
     let s = f / (2.0 + f);
@@ -153,7 +153,7 @@ pub fn ln(x: f64) -> f64 {
 #[inline(always)]
 pub fn log1p(x: f64) -> f64 {
     let u = 1.0 + x;
-    let (k, m) = split(u);
+    let (k, m) = split_exponent(u);
     // Correct the logarithm for the rounding error of 1 + x.
     let lost = select(k >= 2.0, 1.0 - (u - x), x - (u - 1.0)) / u;
     let near = x > -0.292_893_218_813_452_37 && x < 0.414_213_562_373_095_03;
@@ -187,11 +187,11 @@ pub(crate) const SIGN: u64 = 1 << 63;
 
 /// The functions of a margin `s` that the logistic loss needs.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Logistic {
+pub(crate) struct LogisticTerms {
     /// 1 / (1 + e^−s).
     pub sigmoid: f64,
     /// Its derivative, sigmoid · (1 − sigmoid).
-    pub slope: f64,
+    pub derivative: f64,
     /// ln(1 + e^s).
     pub softplus: f64,
 }
@@ -237,7 +237,7 @@ fn polynomial(c: &[f64; 10], x: f64) -> f64 {
 /// Computes the sigmoid, its derivative and the softplus of `s` with one exponential and one division. Each is within 4
 /// ulp. e^−|s| is clamped to at least e^−708.
 #[inline(always)]
-pub(crate) fn logistic(s: f64) -> Logistic {
+pub(crate) fn logistic(s: f64) -> LogisticTerms {
     // Compute e = e^−|s| as in `exp`. The result is normal and at most 1, so one scale factor and one clamp suffice.
     let x = f64::from_bits(s.to_bits() | SIGN);
     let x = select(x < -708.0, -708.0, x);
@@ -252,7 +252,11 @@ pub(crate) fn logistic(s: f64) -> Logistic {
     let t = (one * inverse) * e;
     let z = t * t;
     let tail = t * (2.0 + z * polynomial(&LOG_FIT, z));
-    Logistic { sigmoid: near * select(s >= 0.0, 1.0, e), slope: (e * near) * near, softplus: select(s > 0.0, s, 0.0) + tail }
+    LogisticTerms {
+        sigmoid: near * select(s >= 0.0, 1.0, e),
+        derivative: (e * near) * near,
+        softplus: select(s > 0.0, s, 0.0) + tail,
+    }
 }
 
 /// Returns a + b exactly, as (rounded sum, rounding error).
@@ -266,13 +270,13 @@ pub(crate) fn two_sum(a: f64, b: f64) -> (f64, f64) {
 /// Returns a · b exactly, as (rounded product, rounding error), using Dekker's algorithm without FMA.
 #[inline(always)]
 pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
-    let cut = |x: f64| {
+    let split_halves = |x: f64| {
         let c = 134_217_729.0 * x;
         let high = c - (c - x);
         (high, x - high)
     };
     let p = a * b;
-    let ((ah, al), (bh, bl)) = (cut(a), cut(b));
+    let ((ah, al), (bh, bl)) = (split_halves(a), split_halves(b));
     (p, ((ah * bh - p) + ah * bl + al * bh) + al * bl)
 }
 
@@ -280,7 +284,7 @@ pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
 /// positive and finite.
 fn ln_parts(x: f64) -> (f64, f64, f64) {
     let tiny = x < f64::MIN_POSITIVE;
-    let (k, m) = split(select(tiny, x * TWO54, x));
+    let (k, m) = split_exponent(select(tiny, x * TWO54, x));
     let k = k - select(tiny, 54.0, 0.0);
     // s = (m − 1) / (m + 1) as (s, t).
     let f = m - 1.0;
@@ -318,8 +322,8 @@ fn ln_double(x: f64) -> (f64, f64) {
 
 /// Returns whether `y` is an integer, and whether it is an odd integer.
 fn parity(y: f64) -> (bool, bool) {
-    let whole = y.floor() == y && y.is_finite();
-    (whole, whole && y.abs() < 2.0 * TWO52 && (y.abs() * 0.5).floor() * 2.0 != y.abs())
+    let is_integer = y.floor() == y && y.is_finite();
+    (is_integer, is_integer && y.abs() < 2.0 * TWO52 && (y.abs() * 0.5).floor() * 2.0 != y.abs())
 }
 
 /// Returns x^y with the special cases of C99: pow(x, 0) = pow(1, y) = 1 even for NaN, and a negative x requires an
@@ -331,7 +335,7 @@ pub fn pow(x: f64, y: f64) -> f64 {
     if x.is_nan() || y.is_nan() {
         return f64::NAN;
     }
-    let (whole, odd) = parity(y);
+    let (is_integer, odd) = parity(y);
     let base = x.abs();
     let sign = if x.is_sign_negative() && odd { -1.0 } else { 1.0 };
     if y.is_infinite() {
@@ -346,7 +350,7 @@ pub fn pow(x: f64, y: f64) -> f64 {
     if base == 0.0 || base.is_infinite() {
         return sign * if (base == 0.0) == (y > 0.0) { 0.0 } else { f64::INFINITY };
     }
-    if x < 0.0 && !whole {
+    if x < 0.0 && !is_integer {
         return f64::NAN;
     }
     if base == 1.0 {
@@ -388,37 +392,37 @@ mod tests {
             .collect()
     }
 
-    fn worst(low: f64, high: f64, ours: impl Fn(f64) -> f64, theirs: impl Fn(f64) -> f64) -> f64 {
+    fn max_ulp_error(low: f64, high: f64, ours: impl Fn(f64) -> f64, theirs: impl Fn(f64) -> f64) -> f64 {
         points(low, high).into_iter().map(|x| ulps(ours(x), theirs(x))).fold(0.0, f64::max)
     }
 
     #[test]
-    fn exp_is_close_to_the_oracle() {
+    fn exp_matches_std() {
         for (low, high) in [(-1.0, 1.0), (-30.0, 30.0), (-708.0, 709.0), (-1e-8, 1e-8)] {
-            assert!(worst(low, high, exp, f64::exp) <= 1.0, "{low}..{high}");
-            assert!(worst(low, high, expm1, f64::exp_m1) <= 2.0, "{low}..{high}");
+            assert!(max_ulp_error(low, high, exp, f64::exp) <= 1.0, "{low}..{high}");
+            assert!(max_ulp_error(low, high, expm1, f64::exp_m1) <= 2.0, "{low}..{high}");
         }
         assert!(points(-745.0, -708.0).into_iter().all(|x| (exp(x) - x.exp()).abs() <= 5e-324));
     }
 
     #[test]
-    fn logarithms_are_close_to_the_oracle() {
+    fn logarithms_match_std() {
         for (low, high) in [(0.0, 2.0), (0.5, 1.5), (0.0, 1e300), (0.0, 1e-300), (0.0, 1e-310)] {
-            assert!(worst(low, high, ln, f64::ln) <= 1.0, "{low}..{high}");
+            assert!(max_ulp_error(low, high, ln, f64::ln) <= 1.0, "{low}..{high}");
         }
         for (low, high) in [(-1.0, 1.0), (-1e-9, 1e-9), (0.0, 100.0), (0.0, 1e17)] {
-            assert!(worst(low, high, log1p, f64::ln_1p) <= 1.5, "{low}..{high}");
+            assert!(max_ulp_error(low, high, log1p, f64::ln_1p) <= 1.5, "{low}..{high}");
         }
     }
 
     #[test]
-    fn pow_is_close_to_the_oracle() {
+    fn pow_matches_std() {
         for y in [0.5, -0.5, 2.0, 3.0, -7.0, 1.0 / 3.0, 100.3, 0.01] {
-            assert!(worst(0.0, 1e3, |x| pow(x, y), |x| x.powf(y)) <= 2.0, "y {y}");
-            assert!(worst(0.5, 2.0, |x| pow(x, y), |x| x.powf(y)) <= 2.0, "y {y}");
+            assert!(max_ulp_error(0.0, 1e3, |x| pow(x, y), |x| x.powf(y)) <= 2.0, "y {y}");
+            assert!(max_ulp_error(0.5, 2.0, |x| pow(x, y), |x| x.powf(y)) <= 2.0, "y {y}");
         }
-        assert!(worst(-1000.0, 1000.0, |y| pow(1.9, y), |y| 1.9_f64.powf(y)) <= 2.0);
-        assert!(worst(0.99, 1.01, |x| pow(x, 60_000.0), |x| x.powf(60_000.0)) <= 2.0);
+        assert!(max_ulp_error(-1000.0, 1000.0, |y| pow(1.9, y), |y| 1.9_f64.powf(y)) <= 2.0);
+        assert!(max_ulp_error(0.99, 1.01, |x| pow(x, 60_000.0), |x| x.powf(60_000.0)) <= 2.0);
         assert_eq!(pow(2.0, 1023.0), 8.98846567431158e307);
         assert_eq!(pow(2.0, -1074.0), 5e-324);
         assert_eq!(pow(10.0, 3.0), 1000.0);
@@ -426,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn special_values_are_those_of_the_oracle() {
+    fn special_values_match_std() {
         let values = [0.0, -0.0, 1.0, -1.0, 0.5, -0.5, 2.0, -2.0, 3.0, -3.0, 1e300, -1e300, 1e-320, -1e-320];
         let values = [&values[..], &[f64::INFINITY, f64::NEG_INFINITY, f64::NAN, f64::MAX, 9_007_199_254_740_993.0]].concat();
         let same = |ours: f64, theirs: f64, what: String| {
@@ -447,19 +451,19 @@ mod tests {
     }
 
     #[test]
-    fn the_logistic_three_are_close_to_the_oracle() {
+    fn logistic_terms_match_separate_functions() {
         for (low, high) in [(-1.0, 1.0), (-1e-9, 1e-9), (-40.0, 40.0), (-700.0, 700.0)] {
-            assert!(worst(low, high, |s| logistic(s).sigmoid, sigmoid) <= 4.0, "{low}..{high}");
-            assert!(worst(low, high, |s| logistic(s).softplus, log1pexp) <= 4.0, "{low}..{high}");
-            let slope = |s: f64| sigmoid(s) * sigmoid(-s);
-            assert!(worst(low, high, |s| logistic(s).slope, slope) <= 6.0, "{low}..{high}");
+            assert!(max_ulp_error(low, high, |s| logistic(s).sigmoid, sigmoid) <= 4.0, "{low}..{high}");
+            assert!(max_ulp_error(low, high, |s| logistic(s).softplus, log1pexp) <= 4.0, "{low}..{high}");
+            let derivative = |s: f64| sigmoid(s) * sigmoid(-s);
+            assert!(max_ulp_error(low, high, |s| logistic(s).derivative, derivative) <= 6.0, "{low}..{high}");
         }
         let far = logistic(f64::INFINITY);
-        assert!(far.sigmoid == 1.0 && far.slope < 1e-300 && far.softplus == f64::INFINITY);
+        assert!(far.sigmoid == 1.0 && far.derivative < 1e-300 && far.softplus == f64::INFINITY);
         let far = logistic(f64::NEG_INFINITY);
-        assert!(far.sigmoid < 1e-300 && far.slope < 1e-300 && far.softplus < 1e-300);
-        let not = logistic(f64::NAN);
-        assert!(not.sigmoid.is_nan() && not.slope.is_nan() && not.softplus.is_nan());
+        assert!(far.sigmoid < 1e-300 && far.derivative < 1e-300 && far.softplus < 1e-300);
+        let nan = logistic(f64::NAN);
+        assert!(nan.sigmoid.is_nan() && nan.derivative.is_nan() && nan.softplus.is_nan());
         assert_eq!(logistic(0.0).sigmoid, 0.5);
     }
 

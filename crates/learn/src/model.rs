@@ -13,14 +13,14 @@ use serde_json::Value;
 
 use crate::algorithm::LearnError;
 use crate::clusters::model::ClusterModel;
-use crate::decision::{DecidedModel, EVEN};
+use crate::decision::{DEFAULT_THRESHOLD, DecidedModel};
 use crate::isolation::model::IsolationModel;
-use crate::kernels::Level;
+use crate::kernels::SimdLevel;
 use crate::networks::NetworkModel;
-use crate::shard::{EncodedShard, FeatureKind, Schema};
+use crate::shard::{EncodedSchema, EncodedShard, FeatureKind};
 use crate::target_transform::TransformedModel;
-pub use crate::task::Task;
-use crate::trees::importance::Importance;
+pub use crate::task::PredictionTask;
+use crate::trees::importance::FeatureImportance;
 use crate::trees::model::TreeModel;
 
 pub use linear::{LinearModel, SoftmaxModel};
@@ -47,7 +47,7 @@ macro_rules! kinds {
             }
 
             /// Returns the model as a trait object.
-            pub fn kind(&self) -> &dyn Kind {
+            pub fn kind(&self) -> &dyn ModelKind {
                 match self {
                     $(Model::$name(model) => model,)*
                 }
@@ -76,45 +76,45 @@ kinds! {
 }
 
 /// The behavior that each kind of model implements.
-pub trait Kind {
+pub trait ModelKind {
     /// Returns the model's task.
-    fn task(&self) -> Task;
+    fn task(&self) -> PredictionTask;
 
     /// Checks that the model matches the schema.
     ///
     /// # Errors
     /// Returns an error if it does not match, or if the model is corrupt.
-    fn check(&self, schema: &Schema) -> Result<(), LearnError>;
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError>;
 
     /// Creates a scorer for shards of the schema that the model was checked against. Work that is the same for all rows
     /// is done once, here.
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score>;
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer>;
 
     /// Returns the intercept and the coefficients by feature name, on the original scale of the columns, or `None` if
     /// the model has none. They are for display only; scoring does not use them.
-    fn raw_coefficients(&self, _schema: &Schema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
+    fn raw_coefficients(&self, _schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
         None
     }
 
     /// Returns the importance of each feature that is used in a split, by name, or `None` if the model has no splits.
-    fn importances(&self, _schema: &Schema) -> Option<BTreeMap<String, Importance>> {
+    fn importances(&self, _schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
         None
     }
 
     /// Returns the cluster centers by feature name, on the original scale of the columns, or `None` if the model has no
     /// clusters. They are for display only.
-    fn centres(&self, _schema: &Schema) -> Option<Vec<BTreeMap<String, f64>>> {
+    fn cluster_centers(&self, _schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
         None
     }
 
     /// Returns the score above which a row is an anomaly, or `None` if the model has no such threshold.
-    fn threshold(&self) -> Option<f64> {
+    fn anomaly_threshold(&self) -> Option<f64> {
         None
     }
 }
 
 /// A model that is prepared for scoring. It can be shared between threads.
-pub trait Score: Send + Sync {
+pub trait ModelScorer: Send + Sync {
     /// Returns the raw scores of some rows of a shard, including the shard's offsets, with [`Model::output_count`]
     /// values per row in row-major order. These are the linear predictors of a linear model, or the mean path lengths
     /// of an isolation forest.
@@ -141,7 +141,7 @@ pub trait Score: Send + Sync {
 
 /// The training result that all learners have in common. A learner's own result may have more fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Fitted {
+pub struct FitResult {
     /// The model.
     pub model: Model,
     /// The number of optimizer iterations, trees or epochs.
@@ -160,12 +160,12 @@ pub struct Fitted {
 
 impl Model {
     /// Returns the model's task.
-    pub fn task(&self) -> Task {
+    pub fn task(&self) -> PredictionTask {
         self.kind().task()
     }
 
     /// Returns the model as it was trained, without calibration, threshold or target transform.
-    pub fn bare(&self) -> &Model {
+    pub fn base_model(&self) -> &Model {
         match self {
             Model::Decided(decided) => &decided.model,
             Model::Transformed(transformed) => &transformed.model,
@@ -174,16 +174,16 @@ impl Model {
     }
 
     /// Returns the probability from which a binary classifier predicts the positive class.
-    pub fn cut(&self) -> f64 {
-        if let Model::Decided(decided) = self { decided.threshold } else { EVEN }
+    pub fn decision_threshold(&self) -> f64 {
+        if let Model::Decided(decided) = self { decided.threshold } else { DEFAULT_THRESHOLD }
     }
 
     /// Returns the number of predicted values per row: one, a probability per class, or a cluster and a distance.
-    pub fn outputs(&self, schema: &Schema) -> usize {
+    pub fn output_count(&self, schema: &EncodedSchema) -> usize {
         match self.task() {
-            Task::Regression | Task::Binary | Task::Ranking | Task::Anomaly => 1,
-            Task::Multiclass => schema.classes.len(),
-            Task::Cluster => 2,
+            PredictionTask::Regression | PredictionTask::Binary | PredictionTask::Ranking | PredictionTask::Anomaly => 1,
+            PredictionTask::Multiclass => schema.classes.len(),
+            PredictionTask::Cluster => 2,
         }
     }
 
@@ -191,26 +191,26 @@ impl Model {
     ///
     /// # Errors
     /// Returns an error if it does not match, or if the model is corrupt.
-    pub fn check(&self, schema: &Schema) -> Result<(), LearnError> {
+    pub fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         self.kind().check(schema)
     }
 
     /// Creates a scorer that uses the best SIMD instruction set of this machine; see [`ModelKind::create_scorer`].
-    pub fn open(&self, schema: &Schema) -> Box<dyn Score> {
-        self.kind().open(Level::detect(), schema)
+    pub fn create_scorer(&self, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        self.kind().create_scorer(SimdLevel::detect(), schema)
     }
 
     /// Predicts some rows of a shard with a temporary scorer; see [`ModelScorer::predict`].
     ///
     /// # Panics
     /// Panics if the shard or the model ([`Model::check`]) does not match the schema.
-    pub fn predict(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-        self.open(schema).predict(shard, rows)
+    pub fn predict(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+        self.create_scorer(schema).predict(shard, rows)
     }
 
     /// Returns whether each prediction is an anomaly, or `None` if the model has no anomaly threshold.
     pub fn anomalies(&self, predictions: &[f64]) -> Option<Vec<bool>> {
-        self.kind().threshold().map(|threshold| predictions.iter().map(|score| *score > threshold).collect())
+        self.kind().anomaly_threshold().map(|threshold| predictions.iter().map(|score| *score > threshold).collect())
     }
 
     /// Returns the JSON from which the model's hash is computed: sorted keys, no spaces, and each float as the 16 hex
@@ -222,7 +222,7 @@ impl Model {
 }
 
 /// Returns the index of the most probable class. Ties go to the first.
-pub fn likeliest(probabilities: &[f64]) -> usize {
+pub fn most_probable_class(probabilities: &[f64]) -> usize {
     let mut best = 0;
     for (class, p) in probabilities.iter().enumerate() {
         if *p > probabilities[best] {
@@ -233,7 +233,7 @@ pub fn likeliest(probabilities: &[f64]) -> usize {
 }
 
 /// Returns the shift and scale of every feature index of a schema. They are 0 and 1 for non-numeric features.
-pub fn affine(schema: &Schema) -> (Vec<f64>, Vec<f64>) {
+pub fn feature_shifts_and_scales(schema: &EncodedSchema) -> (Vec<f64>, Vec<f64>) {
     let width = schema.width();
     let (mut shifts, mut scales) = (Vec::with_capacity(width), Vec::with_capacity(width));
     for feature in &schema.features {
@@ -291,18 +291,18 @@ fn write_canonical(value: &Value, out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::{Column, Feature};
+    use crate::shard::{EncodedColumn, EncodedFeature};
     use serde_json::json;
 
     /// Returns a schema, shard and model with f32, f64, categorical and sparse columns.
-    fn mixed(rows: usize) -> (Schema, EncodedShard, Model) {
+    fn mixed_fixture(rows: usize) -> (EncodedSchema, EncodedShard, Model) {
         let names = vec!["a".to_string(), "b".to_string()];
-        let schema = Schema {
+        let schema = EncodedSchema {
             features: vec![
-                Feature { name: "x".into(), kind: FeatureKind::Numeric { shift: 1.5, scale: 0.25 } },
-                Feature { name: "c".into(), kind: FeatureKind::Slots { names } },
-                Feature { name: "y".into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } },
-                Feature { name: "h".into(), kind: FeatureKind::Sparse { width: 3 } },
+                EncodedFeature { name: "x".into(), kind: FeatureKind::Numeric { shift: 1.5, scale: 0.25 } },
+                EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } },
+                EncodedFeature { name: "y".into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } },
+                EncodedFeature { name: "h".into(), kind: FeatureKind::Sparse { width: 3 } },
             ],
             classes: vec!["no".into(), "yes".into()],
         };
@@ -311,10 +311,10 @@ mod tests {
             rows,
             bounds: [0, rows, rows, rows],
             columns: vec![
-                Column::F32((0..rows).map(|i| (i * 7 % 13) as f32 * 0.37).collect()),
-                Column::Code((0..rows).map(|i| [0, 1, u32::MAX][i % 3]).collect()),
-                Column::F64((0..rows).map(|i| (i * 11 % 17) as f64 * 0.1 - 0.8).collect()),
-                Column::Sparse {
+                EncodedColumn::F32((0..rows).map(|i| (i * 7 % 13) as f32 * 0.37).collect()),
+                EncodedColumn::Code((0..rows).map(|i| [0, 1, u32::MAX][i % 3]).collect()),
+                EncodedColumn::F64((0..rows).map(|i| (i * 11 % 17) as f64 * 0.1 - 0.8).collect()),
+                EncodedColumn::Sparse {
                     offsets: (0..=rows as u32).collect(),
                     entries: (0..rows).map(|i| ((i % 3) as u32, 1.0 + i as f32)).collect(),
                 },
@@ -323,15 +323,15 @@ mod tests {
             ..Default::default()
         };
         let coefficients = vec![0.7, -1.1, 0.3, 2.5, 0.01, 0.02, -0.03];
-        (schema, shard, Model::Linear(LinearModel { task: Task::Binary, intercept: 0.1, coefficients }))
+        (schema, shard, Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: 0.1, coefficients }))
     }
 
     #[test]
-    fn a_prediction_depends_on_its_row_alone() {
-        let (schema, shard, model) = mixed(1300);
+    fn predictions_do_not_depend_on_batch_size_or_instruction_set() {
+        let (schema, shard, model) = mixed_fixture(1300);
         let whole = model.predict(&schema, &shard, 0..1300);
-        for level in Level::available() {
-            let opened = model.kind().open(level, &schema);
+        for level in SimdLevel::available() {
+            let opened = model.kind().create_scorer(level, &schema);
             for batch in [1, 7, 512, 1111] {
                 let mut parts = Vec::new();
                 let mut at = 0;
@@ -346,9 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn a_margin_is_what_the_formula_says() {
-        let (schema, shard, model) = mixed(30);
-        let margins = model.open(&schema).margins(&shard, 0..30);
+    fn margins_match_the_linear_formula() {
+        let (schema, shard, model) = mixed_fixture(30);
+        let margins = model.create_scorer(&schema).margins(&shard, 0..30);
         let x = |i: usize| f64::from((i * 7 % 13) as f32 * 0.37);
         let y = |i: usize| (i * 11 % 17) as f64 * 0.1 - 0.8;
         for (i, margin) in margins.into_iter().enumerate() {
@@ -364,12 +364,12 @@ mod tests {
     }
 
     #[test]
-    fn canonical_text_sorts_and_keeps_bits() {
+    fn canonical_json_sorts_keys_and_preserves_float_bits() {
         let text = canonical_json(&json!({"b": [1.5, -0.0], "a": {"z": 1, "y": "q\"", "x": null, "w": true}}));
         assert_eq!(text, r#"{"a":{"w":true,"x":null,"y":"q\"","z":1},"b":["f64:3ff8000000000000","f64:8000000000000000"]}"#);
-        let (schema, _, model) = mixed(1);
+        let (schema, _, model) = mixed_fixture(1);
         assert!(model.check(&schema).is_ok());
-        assert!(model.check(&Schema::default()).is_err());
+        assert!(model.check(&EncodedSchema::default()).is_err());
         assert!(model.canonical_json().starts_with(r#"{"linear":{"coefficients":["f64:3fe6666666666666""#));
     }
 }

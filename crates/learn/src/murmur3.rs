@@ -4,12 +4,12 @@
 
 /// Returns the MurmurHash3_x86_32 hash of `bytes`.
 pub fn murmur3_32(bytes: &[u8], seed: u32) -> u32 {
-    Prefix::empty(seed).then(bytes).finish()
+    Murmur3Prefix::empty(seed).append(bytes).finish()
 }
 
 /// The hash state after a prefix, so that names with a common prefix can be hashed without concatenating strings.
 #[derive(Debug, Clone, Copy)]
-pub struct Prefix {
+pub struct Murmur3Prefix {
     /// The hash of the complete four-byte words.
     hash: u32,
     /// The remaining bytes, fewer than four.
@@ -17,18 +17,18 @@ pub struct Prefix {
     length: usize,
 }
 
-impl Prefix {
+impl Murmur3Prefix {
     /// Hashes a prefix of feature names, with seed 0.
     pub fn new(bytes: &[u8]) -> Self {
-        Self::empty(0).then(bytes)
+        Self::empty(0).append(bytes)
     }
 
     /// Returns the hash bucket and sign of the name that consists of this prefix followed by `end`.
     #[inline]
-    pub fn slot(self, end: &[u8], slots: u32) -> (u32, f32) {
-        let hash = self.then(end).finish() as i32;
+    pub fn bucket(self, end: &[u8], buckets: u32) -> (u32, f32) {
+        let hash = self.append(end).finish() as i32;
         // Use a table lookup, because a branch would be mispredicted half of the time.
-        (hash.unsigned_abs() % slots, [1.0, -1.0][usize::from(hash < 0)])
+        (hash.unsigned_abs() % buckets, [1.0, -1.0][usize::from(hash < 0)])
     }
 
     fn empty(seed: u32) -> Self {
@@ -36,16 +36,16 @@ impl Prefix {
     }
 
     #[inline]
-    fn then(self, bytes: &[u8]) -> Self {
+    fn append(self, bytes: &[u8]) -> Self {
         let mix = |hash: u32, word: u32| (hash ^ scramble(word)).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
-        let (mut hash, mut rest, held) = (self.hash, u64::from(self.rest), self.length % 4);
+        let (mut hash, mut rest, pending_bytes) = (self.hash, u64::from(self.rest), self.length % 4);
         let (words, tail) = bytes.as_chunks::<4>();
         for word in words {
-            rest |= u64::from(u32::from_le_bytes(*word)) << (8 * held);
+            rest |= u64::from(u32::from_le_bytes(*word)) << (8 * pending_bytes);
             (hash, rest) = (mix(hash, rest as u32), rest >> 32);
         }
-        rest |= tail.iter().rev().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte)) << (8 * held);
-        if held + tail.len() >= 4 {
+        rest |= tail.iter().rev().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte)) << (8 * pending_bytes);
+        if pending_bytes + tail.len() >= 4 {
             (hash, rest) = (mix(hash, rest as u32), rest >> 32);
         }
         Self { hash, rest: rest as u32, length: self.length + bytes.len() }
@@ -76,8 +76,8 @@ fn finalize(mut hash: u32) -> u32 {
 ///
 /// With `h` the signed murmur3-32 hash (seed 0), the bucket is |h| mod `buckets`, and the sign is −1 if `h` is negative
 /// and 1 otherwise. |i32::MIN| is 2³¹. `buckets` must be at least 1.
-pub fn feature_slot(name: &[u8], slots: u32) -> (u32, f32) {
-    Prefix::empty(0).slot(name, slots)
+pub fn feature_bucket(name: &[u8], buckets: u32) -> (u32, f32) {
+    Murmur3Prefix::empty(0).bucket(name, buckets)
 }
 
 #[cfg(test)]
@@ -85,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_be_cut_anywhere() {
+    fn hash_is_independent_of_the_prefix_length() {
         let longest = "größe=very large".as_bytes();
         for name in (0..=longest.len()).map(|length| &longest[..length]) {
             for (beginning, end) in (0..=name.len()).map(|cut| name.split_at(cut)) {
-                assert_eq!(Prefix::new(beginning).slot(end, u32::MAX), feature_slot(name, u32::MAX));
+                assert_eq!(Murmur3Prefix::new(beginning).bucket(end, u32::MAX), feature_bucket(name, u32::MAX));
             }
         }
     }

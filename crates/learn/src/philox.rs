@@ -30,11 +30,11 @@ pub fn philox4x32_10(mut counter: [u32; 4], mut key: [u32; 2]) -> [u32; 4] {
 /// A random stream for one purpose. The key is the XXH3-64 hash of (seed, purpose, step, draw), and the counter is a
 /// 128-bit row id or index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stream {
+pub struct RandomStream {
     key: [u32; 2],
 }
 
-impl Stream {
+impl RandomStream {
     /// Creates the stream for a `purpose` such as `split`, `sample` or `batch order`. `step` and `draw` select
     /// independent substreams.
     ///

@@ -6,8 +6,8 @@
 
 pub mod elementwise;
 pub mod reduce_scatter;
+pub mod shared_scan;
 mod shuffle;
-pub mod together;
 
 use std::any::Any;
 
@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use self::reduce_scatter::ErasedReduceScatter;
-use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report, Wire};
-use crate::shard::{EncodedShard, Schema};
+use crate::algorithm::{
+    AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial, ProgressMetric, WireValue,
+};
+use crate::shard::{EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, SectionSource, StateSection};
 
 /// A program by name, with parameters and the schema of the shards it will read.
@@ -27,46 +29,46 @@ pub struct ProgramSpec {
     /// Parameters by name.
     pub params: Value,
     /// Schema of the shards.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
 }
 
 impl ProgramSpec {
     /// Looks the program up in the registry, validates its parameters and builds it.
-    pub fn build(&self) -> Result<Box<dyn Program>, LearnError> {
+    pub fn build(&self) -> Result<Box<dyn DistributedProgram>, LearnError> {
         crate::registry::build(self)
     }
 
     /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
-    pub fn build_at(&self, level: crate::kernels::Level) -> Result<Box<dyn Program>, LearnError> {
-        crate::registry::build_at(self, level)
+    pub fn build_with_simd(&self, level: crate::kernels::SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+        crate::registry::build_with_simd(self, level)
     }
 }
 
 /// The type-erased state that a worker keeps for one shard between steps.
-pub type Local = Box<dyn Any + Send>;
+pub type ErasedShardState = Box<dyn Any + Send>;
 
 /// The type-erased state that the coordinator holds between updates.
-pub struct State(Box<dyn Any + Send>);
+pub struct ProgramState(Box<dyn Any + Send>);
 
-impl State {
-    fn typed<S: 'static>(&self) -> Result<&S, LearnError> {
-        self.0.downcast_ref().ok_or_else(|| foreign("state"))
+impl ProgramState {
+    fn downcast_ref<S: 'static>(&self) -> Result<&S, LearnError> {
+        self.0.downcast_ref().ok_or_else(|| program_mismatch_error("state"))
     }
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for ProgramState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("State").finish_non_exhaustive()
     }
 }
 
 /// The decoded broadcast variables of a program that this process has received. The list is append-only.
-pub struct Chapters {
+pub struct BroadcastVariables {
     values: Box<dyn Any + Send + Sync>,
     len: usize,
 }
 
-impl Chapters {
+impl BroadcastVariables {
     /// Returns the number of variables.
     pub fn len(&self) -> usize {
         self.len
@@ -78,41 +80,43 @@ impl Chapters {
     }
 
     /// Returns the first `count` variables in the algorithm's own type.
-    fn first<C: 'static>(&self, count: usize) -> Result<&[C], LearnError> {
-        let values = self.values.downcast_ref::<Vec<C>>().ok_or_else(|| foreign("list of broadcast variables"))?;
-        let missing = || LearnError::Data(format!("the step needs {count} broadcast variables, but only {} have been received", values.len()));
+    fn typed_prefix<C: 'static>(&self, count: usize) -> Result<&[C], LearnError> {
+        let values = self.values.downcast_ref::<Vec<C>>().ok_or_else(|| program_mismatch_error("list of broadcast variables"))?;
+        let missing = || {
+            LearnError::Data(format!("the step needs {count} broadcast variables, but only {} have been received", values.len()))
+        };
         values.get(..count).ok_or_else(missing)
     }
 }
 
-impl std::fmt::Debug for Chapters {
+impl std::fmt::Debug for BroadcastVariables {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Chapters").field("len", &self.len).finish_non_exhaustive()
     }
 }
 
-fn foreign(what: &str) -> LearnError {
+fn program_mismatch_error(what: &str) -> LearnError {
     LearnError::Data(format!("the {what} belongs to a different program than the step"))
 }
 
 /// A type-erased partial result. It is merged in the algorithm's own type, and encoded only when it leaves the process.
-pub struct Partial {
+pub struct ErasedPartial {
     value: Box<dyn Any + Send>,
     encode: fn(&dyn Any) -> Vec<u8>,
-    settle: fn(&mut dyn Any),
+    prepare_to_send: fn(&mut dyn Any),
 }
 
-impl Partial {
-    fn new<P: Wire + Merge>(value: P) -> Self {
-        const OURS: &str = "made with this type";
-        let encode = |value: &dyn Any| encode(value.downcast_ref::<P>().expect(OURS));
-        let settle = |value: &mut dyn Any| value.downcast_mut::<P>().expect(OURS).settle();
-        Self { value: Box::new(value), encode, settle }
+impl ErasedPartial {
+    fn new<P: WireValue + MergeablePartial>(value: P) -> Self {
+        const TYPE_INVARIANT: &str = "made with this type";
+        let encode = |value: &dyn Any| encode(value.downcast_ref::<P>().expect(TYPE_INVARIANT));
+        let settle = |value: &mut dyn Any| value.downcast_mut::<P>().expect(TYPE_INVARIANT).prepare_to_send();
+        Self { value: Box::new(value), encode, prepare_to_send: settle }
     }
 
     /// Consumes and encodes the partial. This is cheaper than [`ErasedPartial::encode`].
     pub fn into_bytes(mut self) -> Vec<u8> {
-        (self.settle)(self.value.as_mut());
+        (self.prepare_to_send)(self.value.as_mut());
         self.encode()
     }
 
@@ -122,18 +126,18 @@ impl Partial {
     }
 
     /// Converts the partial to its concrete type. Fails if it belongs to a different program.
-    fn typed<P: 'static>(self) -> Result<P, LearnError> {
-        self.value.downcast::<P>().map(|value| *value).map_err(|_| foreign("partial"))
+    fn into_typed<P: 'static>(self) -> Result<P, LearnError> {
+        self.value.downcast::<P>().map(|value| *value).map_err(|_| program_mismatch_error("partial"))
     }
 }
 
-impl PartialEq for Partial {
+impl PartialEq for ErasedPartial {
     fn eq(&self, other: &Self) -> bool {
         self.encode() == other.encode()
     }
 }
 
-impl std::fmt::Debug for Partial {
+impl std::fmt::Debug for ErasedPartial {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Partial").field(&self.encode()).finish()
     }
@@ -141,87 +145,97 @@ impl std::fmt::Debug for Partial {
 
 /// A [`DistributedAlgorithm`] with its types erased. Step inputs, broadcast variables and everything else that leaves a
 /// process are bytes.
-pub trait Program: Send + Sync {
+pub trait DistributedProgram: Send + Sync {
     /// Returns the state before the first step.
-    fn start(&self) -> Result<State, LearnError>;
+    fn start(&self) -> Result<ProgramState, LearnError>;
     /// Encodes the state as a checkpoint.
-    fn save(&self, state: &State) -> Result<Vec<u8>, LearnError>;
+    fn save(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Restores the state from a checkpoint.
-    fn load(&self, checkpoint: &[u8]) -> Result<State, LearnError>;
+    fn load(&self, checkpoint: &[u8]) -> Result<ProgramState, LearnError>;
     /// Returns the strategy for merging partials.
-    fn exchange(&self) -> Exchange;
+    fn merge_strategy(&self) -> MergeStrategy;
     /// See [`DistributedAlgorithm::as_reduce_scatter`].
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
     /// Returns the encoded input of the next step.
-    fn message(&self, state: &State) -> Result<Vec<u8>, LearnError>;
+    fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Returns the shards that take part in a step; see [`DistributedAlgorithm::active_shards`].
     fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
         Ok(None)
     }
     /// Returns an encoded broadcast variable by index. The first `None` marks the end of the list.
-    fn chapter(&self, state: &State, index: usize) -> Result<Option<Vec<u8>>, LearnError>;
+    fn broadcast_variable(&self, state: &ProgramState, index: usize) -> Result<Option<Vec<u8>>, LearnError>;
     /// Returns an empty list of broadcast variables.
-    fn chapters(&self) -> Chapters;
+    fn new_broadcast_variables(&self) -> BroadcastVariables;
     /// Decodes the next broadcast variable and appends it to the list, for use in all later steps.
-    fn append(&self, chapters: &mut Chapters, chapter: &[u8]) -> Result<(), LearnError>;
+    fn append_broadcast_variable(&self, chapters: &mut BroadcastVariables, chapter: &[u8]) -> Result<(), LearnError>;
     /// Decodes a step input once, for use on many shards. The step sees the first `count` broadcast variables.
-    fn open<'a>(&'a self, chapters: &'a Chapters, count: usize, message: &[u8]) -> Result<Box<dyn Step + 'a>, LearnError>;
+    fn open_step<'a>(
+        &'a self,
+        chapters: &'a BroadcastVariables,
+        count: usize,
+        message: &[u8],
+    ) -> Result<Box<dyn ProgramStep + 'a>, LearnError>;
     /// Returns an empty shard state.
-    fn local(&self) -> Local;
+    fn new_shard_state(&self) -> ErasedShardState;
     /// Decodes a partial.
-    fn read(&self, partial: &[u8]) -> Result<Partial, LearnError>;
+    fn decode_partial(&self, partial: &[u8]) -> Result<ErasedPartial, LearnError>;
     /// Merges two partials that are neighbors in the reduction tree.
-    fn merge(&self, left: Partial, right: Partial) -> Result<Partial, LearnError>;
+    fn merge(&self, left: ErasedPartial, right: ErasedPartial) -> Result<ErasedPartial, LearnError>;
     /// Updates the state from the total of a step. After an error, the state must be discarded.
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError>;
+    fn update(&self, state: &mut ProgramState, total: Option<ErasedPartial>) -> Result<AlgorithmProgress, LearnError>;
     /// Returns the progress metrics.
-    fn report(&self, state: &State) -> Result<Vec<Report>, LearnError>;
+    fn report(&self, state: &ProgramState) -> Result<Vec<ProgressMetric>, LearnError>;
     /// Returns the result as JSON. The `float_roundtrip` feature of `serde_json` preserves the bits of floats.
-    fn finish(&self, state: State) -> Result<Value, LearnError>;
+    fn finish(&self, state: ProgramState) -> Result<Value, LearnError>;
 }
 
 /// One step on a worker, with its input decoded. Any thread may call it, with one shard at a time.
-pub trait Step: Send + Sync {
+pub trait ProgramStep: Send + Sync {
     /// Brings the shard state up to date, and computes the shard's partial.
-    fn partial(&self, shard: &EncodedShard, local: &mut Local) -> Option<Partial>;
+    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial>;
     /// Brings the shard state up to date, and adds the shard's partial to `total`. Used with [`MergeStrategy::Sum`].
-    fn accumulate(&self, shard: &EncodedShard, local: &mut Local, total: &mut Option<Partial>) -> Result<(), LearnError>;
+    fn accumulate(
+        &self,
+        shard: &EncodedShard,
+        local: &mut ErasedShardState,
+        total: &mut Option<ErasedPartial>,
+    ) -> Result<(), LearnError>;
     /// Returns whether the step needs the shard's columns, or whether the shard state replaces them.
-    fn reads_columns(&self, local: &Local) -> bool;
+    fn reads_columns(&self, local: &ErasedShardState) -> bool;
     /// Returns the approximate heap size of a shard state.
-    fn local_bytes(&self, local: &Local) -> usize;
+    fn shard_state_bytes(&self, local: &ErasedShardState) -> usize;
     /// Returns the sections in which `local` is spilled, or `None` if it is recomputed instead.
-    fn save_local<'l>(&self, _local: &'l Local) -> Option<Vec<StateSection<'l>>> {
+    fn save_shard_state<'l>(&self, _local: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
         None
     }
     /// Restores a shard state from the sections of [`ProgramStep::save_shard_state`].
-    fn load_local(&self, _source: &mut dyn SectionSource) -> Result<Local, LearnError> {
-        Err(foreign("spilled state"))
+    fn load_shard_state(&self, _source: &mut dyn SectionSource) -> Result<ErasedShardState, LearnError> {
+        Err(program_mismatch_error("spilled state"))
     }
     /// Returns the approximate size of the step's total, or 0 if it is negligible.
-    fn sum_bytes(&self) -> usize;
+    fn estimate_total_bytes(&self) -> usize;
 }
 
 /// Adapts a [`DistributedAlgorithm`] to the [`DistributedProgram`] interface.
-pub struct Erased<A>(pub A);
+pub struct ErasedAlgorithm<A>(pub A);
 
-struct ErasedStep<'a, A: Algorithm> {
+struct ErasedStep<'a, A: DistributedAlgorithm> {
     algorithm: &'a A,
-    chapters: &'a [A::Chapter],
-    message: A::Message,
+    broadcast_variables: &'a [A::BroadcastVariable],
+    input: A::StepInput,
 }
 
-impl<A: Algorithm> ErasedStep<'_, A> {
+impl<A: DistributedAlgorithm> ErasedStep<'_, A> {
     /// Brings the shard state up to date and returns it in its concrete type. A state of a different program is reset
     /// first.
-    fn advanced<'l>(&self, shard: &EncodedShard, local: &'l mut Local) -> &'l A::Local {
-        if !local.is::<A::Local>() {
-            *local = Box::new(A::Local::default());
+    fn advance_shard_state<'l>(&self, shard: &EncodedShard, local: &'l mut ErasedShardState) -> &'l A::ShardState {
+        if !local.is::<A::ShardState>() {
+            *local = Box::new(A::ShardState::default());
         }
-        let local = local.downcast_mut::<A::Local>().expect("replaced above");
-        self.algorithm.advance(&self.message, self.chapters, shard, local);
+        let local = local.downcast_mut::<A::ShardState>().expect("replaced above");
+        self.algorithm.advance_shard_state(&self.input, self.broadcast_variables, shard, local);
         local
     }
 }
@@ -237,140 +251,166 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
     postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { what, source })
 }
 
-impl<A: Algorithm> Step for ErasedStep<'_, A> {
-    fn partial(&self, shard: &EncodedShard, local: &mut Local) -> Option<Partial> {
-        let local = self.advanced(shard, local);
-        self.algorithm.partial(&self.message, self.chapters, shard, local).map(Partial::new)
+impl<A: DistributedAlgorithm> ProgramStep for ErasedStep<'_, A> {
+    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial> {
+        let local = self.advance_shard_state(shard, local);
+        self.algorithm.partial(&self.input, self.broadcast_variables, shard, local).map(ErasedPartial::new)
     }
 
-    fn accumulate(&self, shard: &EncodedShard, local: &mut Local, total: &mut Option<Partial>) -> Result<(), LearnError> {
-        let local = self.advanced(shard, local);
-        let mut typed: Option<A::Partial> = total.take().map(Partial::typed).transpose()?;
-        self.algorithm.accumulate(&self.message, self.chapters, shard, local, &mut typed);
-        *total = typed.map(Partial::new);
+    fn accumulate(
+        &self,
+        shard: &EncodedShard,
+        local: &mut ErasedShardState,
+        total: &mut Option<ErasedPartial>,
+    ) -> Result<(), LearnError> {
+        let local = self.advance_shard_state(shard, local);
+        let mut typed: Option<A::Partial> = total.take().map(ErasedPartial::into_typed).transpose()?;
+        self.algorithm.accumulate(&self.input, self.broadcast_variables, shard, local, &mut typed);
+        *total = typed.map(ErasedPartial::new);
         Ok(())
     }
 
-    fn reads_columns(&self, local: &Local) -> bool {
-        local.downcast_ref::<A::Local>().is_none_or(|local| self.algorithm.reads_columns(&self.message, local))
+    fn reads_columns(&self, local: &ErasedShardState) -> bool {
+        local.downcast_ref::<A::ShardState>().is_none_or(|local| self.algorithm.reads_columns(&self.input, local))
     }
 
-    fn local_bytes(&self, local: &Local) -> usize {
-        local.downcast_ref::<A::Local>().map_or(0, |local| self.algorithm.local_bytes(local))
+    fn shard_state_bytes(&self, local: &ErasedShardState) -> usize {
+        local.downcast_ref::<A::ShardState>().map_or(0, |local| self.algorithm.shard_state_bytes(local))
     }
 
-    fn save_local<'l>(&self, local: &'l Local) -> Option<Vec<StateSection<'l>>> {
-        self.algorithm.save_local(local.downcast_ref::<A::Local>()?)
+    fn save_shard_state<'l>(&self, local: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
+        self.algorithm.save_shard_state(local.downcast_ref::<A::ShardState>()?)
     }
 
-    fn load_local(&self, source: &mut dyn SectionSource) -> Result<Local, LearnError> {
-        Ok(Box::new(self.algorithm.load_local(&mut SectionReader::new(source))?))
+    fn load_shard_state(&self, source: &mut dyn SectionSource) -> Result<ErasedShardState, LearnError> {
+        Ok(Box::new(self.algorithm.load_shard_state(&mut SectionReader::new(source))?))
     }
 
-    fn sum_bytes(&self) -> usize {
-        self.algorithm.sum_bytes(&self.message)
+    fn estimate_total_bytes(&self) -> usize {
+        self.algorithm.estimate_total_bytes(&self.input)
     }
 }
 
-impl<A: Algorithm> Program for Erased<A> {
-    fn start(&self) -> Result<State, LearnError> {
-        Ok(State(Box::new(self.0.start()?)))
+impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
+    fn start(&self) -> Result<ProgramState, LearnError> {
+        Ok(ProgramState(Box::new(self.0.start()?)))
     }
 
-    fn save(&self, state: &State) -> Result<Vec<u8>, LearnError> {
-        Ok(encode(state.typed::<A::State>()?))
+    fn save(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
+        Ok(encode(state.downcast_ref::<A::State>()?))
     }
 
-    fn load(&self, checkpoint: &[u8]) -> Result<State, LearnError> {
-        Ok(State(Box::new(decode::<A::State>("state", checkpoint)?)))
+    fn load(&self, checkpoint: &[u8]) -> Result<ProgramState, LearnError> {
+        Ok(ProgramState(Box::new(decode::<A::State>("state", checkpoint)?)))
     }
 
-    fn exchange(&self) -> Exchange {
-        self.0.exchange()
+    fn merge_strategy(&self) -> MergeStrategy {
+        self.0.merge_strategy()
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
-        self.0.exchanger()
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.0.as_reduce_scatter()
     }
 
-    fn message(&self, state: &State) -> Result<Vec<u8>, LearnError> {
-        Ok(encode(&self.0.message(state.typed()?)))
+    fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
+        Ok(encode(&self.0.step_input(state.downcast_ref()?)))
     }
 
     fn active_shards(&self, message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
-        if self.0.exchange() == Exchange::Tree { self.0.active_shards(message) } else { Ok(None) }
+        if self.0.merge_strategy() == MergeStrategy::Tree { self.0.active_shards(message) } else { Ok(None) }
     }
 
-    fn chapter(&self, state: &State, index: usize) -> Result<Option<Vec<u8>>, LearnError> {
-        Ok(self.0.chapter(state.typed()?, index).map(|chapter| encode(&chapter)))
+    fn broadcast_variable(&self, state: &ProgramState, index: usize) -> Result<Option<Vec<u8>>, LearnError> {
+        Ok(self.0.broadcast_variable(state.downcast_ref()?, index).map(|chapter| encode(&chapter)))
     }
 
-    fn chapters(&self) -> Chapters {
-        Chapters { values: Box::new(Vec::<A::Chapter>::new()), len: 0 }
+    fn new_broadcast_variables(&self) -> BroadcastVariables {
+        BroadcastVariables { values: Box::new(Vec::<A::BroadcastVariable>::new()), len: 0 }
     }
 
-    fn append(&self, chapters: &mut Chapters, chapter: &[u8]) -> Result<(), LearnError> {
-        let values = chapters.values.downcast_mut::<Vec<A::Chapter>>().ok_or_else(|| foreign("list of broadcast variables"))?;
+    fn append_broadcast_variable(&self, chapters: &mut BroadcastVariables, chapter: &[u8]) -> Result<(), LearnError> {
+        let values = chapters
+            .values
+            .downcast_mut::<Vec<A::BroadcastVariable>>()
+            .ok_or_else(|| program_mismatch_error("list of broadcast variables"))?;
         values.push(decode("chapter", chapter)?);
         chapters.len = values.len();
         Ok(())
     }
 
-    fn open<'a>(&'a self, chapters: &'a Chapters, count: usize, message: &[u8]) -> Result<Box<dyn Step + 'a>, LearnError> {
-        let (chapters, message) = (chapters.first(count)?, decode("message", message)?);
-        Ok(Box::new(ErasedStep { algorithm: &self.0, chapters, message }))
+    fn open_step<'a>(
+        &'a self,
+        chapters: &'a BroadcastVariables,
+        count: usize,
+        message: &[u8],
+    ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
+        let (chapters, message) = (chapters.typed_prefix(count)?, decode("message", message)?);
+        Ok(Box::new(ErasedStep { algorithm: &self.0, broadcast_variables: chapters, input: message }))
     }
 
-    fn local(&self) -> Local {
-        Box::new(A::Local::default())
+    fn new_shard_state(&self) -> ErasedShardState {
+        Box::new(A::ShardState::default())
     }
 
-    fn read(&self, partial: &[u8]) -> Result<Partial, LearnError> {
-        Ok(Partial::new::<A::Partial>(decode("partial", partial)?))
+    fn decode_partial(&self, partial: &[u8]) -> Result<ErasedPartial, LearnError> {
+        Ok(ErasedPartial::new::<A::Partial>(decode("partial", partial)?))
     }
 
-    fn merge(&self, left: Partial, right: Partial) -> Result<Partial, LearnError> {
-        let mut left: A::Partial = left.typed()?;
-        left.merge(right.typed()?);
-        Ok(Partial::new(left))
+    fn merge(&self, left: ErasedPartial, right: ErasedPartial) -> Result<ErasedPartial, LearnError> {
+        let mut left: A::Partial = left.into_typed()?;
+        left.merge(right.into_typed()?);
+        Ok(ErasedPartial::new(left))
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
-        let total = total.map(Partial::typed).transpose()?;
-        let state: &mut A::State = state.0.downcast_mut().ok_or_else(|| foreign("state"))?;
+    fn update(&self, state: &mut ProgramState, total: Option<ErasedPartial>) -> Result<AlgorithmProgress, LearnError> {
+        let total = total.map(ErasedPartial::into_typed).transpose()?;
+        let state: &mut A::State = state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?;
         self.0.update(state, total)
     }
 
-    fn report(&self, state: &State) -> Result<Vec<Report>, LearnError> {
-        Ok(self.0.report(state.typed()?))
+    fn report(&self, state: &ProgramState) -> Result<Vec<ProgressMetric>, LearnError> {
+        Ok(self.0.report(state.downcast_ref()?))
     }
 
-    fn finish(&self, state: State) -> Result<Value, LearnError> {
-        let state = state.0.downcast::<A::State>().map_err(|_| foreign("state"))?;
+    fn finish(&self, state: ProgramState) -> Result<Value, LearnError> {
+        let state = state.0.downcast::<A::State>().map_err(|_| program_mismatch_error("state"))?;
         let output = self.0.finish(*state)?;
         serde_json::to_value(output).map_err(|e| LearnError::Data(format!("cannot serialize the result: {e}")))
     }
 }
 
 /// Returns the encoded broadcast variables of a state, starting at index `from`.
-pub fn chapters_from(program: &dyn Program, state: &State, from: usize) -> Result<Vec<Vec<u8>>, LearnError> {
+pub fn broadcast_variables_from(
+    program: &dyn DistributedProgram,
+    state: &ProgramState,
+    from: usize,
+) -> Result<Vec<Vec<u8>>, LearnError> {
     let mut out = Vec::new();
-    while let Some(chapter) = program.chapter(state, from + out.len())? {
+    while let Some(chapter) = program.broadcast_variable(state, from + out.len())? {
         out.push(chapter);
     }
     Ok(out)
 }
 
 /// Appends the state's new broadcast variables to `variables`, and returns their total number.
-pub fn catch_up(program: &dyn Program, state: &State, chapters: &mut Chapters) -> Result<usize, LearnError> {
-    for chapter in chapters_from(program, state, chapters.len())? {
-        program.append(chapters, &chapter)?;
+pub fn sync_broadcast_variables(
+    program: &dyn DistributedProgram,
+    state: &ProgramState,
+    variables: &mut BroadcastVariables,
+) -> Result<usize, LearnError> {
+    for chapter in broadcast_variables_from(program, state, variables.len())? {
+        program.append_broadcast_variable(variables, &chapter)?;
     }
-    Ok(chapters.len())
+    Ok(variables.len())
 }
 
 /// Calls `with` on the shard, without its columns if the step does not read them.
-fn lean<T>(step: &dyn Step, shard: &EncodedShard, local: &mut Local, with: impl FnOnce(&EncodedShard, &mut Local) -> T) -> T {
+fn with_required_columns<T>(
+    step: &dyn ProgramStep,
+    shard: &EncodedShard,
+    local: &mut ErasedShardState,
+    with: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> T,
+) -> T {
     if step.reads_columns(local) {
         return with(shard, local);
     }
@@ -378,22 +418,23 @@ fn lean<T>(step: &dyn Step, shard: &EncodedShard, local: &mut Local, with: impl 
 }
 
 /// Computes the total of a step over all shards, using the program's merge strategy.
-fn total(
-    program: &dyn Program,
-    step: &dyn Step,
+fn compute_total(
+    program: &dyn DistributedProgram,
+    step: &dyn ProgramStep,
     shards: &[EncodedShard],
-    locals: &mut [Local],
-) -> Result<Option<Partial>, LearnError> {
+    locals: &mut [ErasedShardState],
+) -> Result<Option<ErasedPartial>, LearnError> {
     let pairs = shards.iter().zip(locals);
-    match program.exchange() {
-        Exchange::Tree => {
-            let leaves = pairs.map(|(shard, local)| lean(step, shard, local, |s, l| step.partial(s, l))).collect();
-            crate::tree::reduce(leaves, |a, b| program.merge(a, b))
+    match program.merge_strategy() {
+        MergeStrategy::Tree => {
+            let leaves =
+                pairs.map(|(shard, local)| with_required_columns(step, shard, local, |s, l| step.partial(s, l))).collect();
+            crate::reduction_tree::reduce(leaves, |a, b| program.merge(a, b))
         }
-        Exchange::Sum => {
+        MergeStrategy::Sum => {
             let mut total = None;
             for (shard, local) in pairs {
-                lean(step, shard, local, |s, l| step.accumulate(s, l, &mut total))?;
+                with_required_columns(step, shard, local, |s, l| step.accumulate(s, l, &mut total))?;
             }
             Ok(total)
         }
@@ -402,17 +443,17 @@ fn total(
 
 /// Runs a program over shards in a single process, with the same merge order as a cluster. Tests and benchmarks use it,
 /// also as a reference.
-pub fn run(program: &dyn Program, shards: &[EncodedShard]) -> Result<Value, LearnError> {
+pub fn run(program: &dyn DistributedProgram, shards: &[EncodedShard]) -> Result<Value, LearnError> {
     let mut state = program.start()?;
-    let mut chapters = program.chapters();
-    let mut locals: Vec<Local> = shards.iter().map(|_| program.local()).collect();
+    let mut variables = program.new_broadcast_variables();
+    let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     loop {
-        let message = program.message(&state)?;
-        let count = catch_up(program, &state, &mut chapters)?;
-        let step = program.open(&chapters, count, &message)?;
-        let total = total(program, &*step, shards, &mut locals)?;
+        let message = program.step_input(&state)?;
+        let count = sync_broadcast_variables(program, &state, &mut variables)?;
+        let step = program.open_step(&variables, count, &message)?;
+        let total = compute_total(program, &*step, shards, &mut locals)?;
         drop(step);
-        if program.update(&mut state, total)? == Progress::Done {
+        if program.update(&mut state, total)? == AlgorithmProgress::Done {
             return program.finish(state);
         }
     }

@@ -6,27 +6,27 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::algorithm::LearnError;
-use crate::algorithms::glm::path;
+use crate::algorithms::glm::regularization_path;
 use crate::algorithms::{
     decision_tree, extra_trees, gradient_boosting, isolation_forest, kmeans, linear_regression, logistic_regression, mlp,
     random_forest,
 };
 use crate::decision::scores;
 use crate::explain::sample;
-use crate::kernels::Level;
+use crate::kernels::SimdLevel;
 use crate::metrics::assess;
-use crate::model::Task;
-use crate::parameter::Param;
-use crate::program::{Program, ProgramSpec, together};
+use crate::model::PredictionTask;
+use crate::parameter::ParameterSpec;
+use crate::program::{DistributedProgram, ProgramSpec, shared_scan};
 use crate::statistics::{
     category_targets, counts, covariance, duplicates, examples, moments, power, predictions, profile, quantiles, relations,
     strata, target_summary, vocabulary, word_vectors, words,
 };
-use crate::suggest::{folded, nearest};
+use crate::suggest::{closest_name, normalize_name};
 
 /// All programs.
 #[rustfmt::skip]
-pub const ALGORITHMS: &[Entry] = &[
+pub const ALGORITHMS: &[RegistryEntry] = &[
     decision_tree::ENTRY,
     extra_trees::ENTRY,
     gradient_boosting::ENTRY,
@@ -36,45 +36,45 @@ pub const ALGORITHMS: &[Entry] = &[
     logistic_regression::ENTRY,
     mlp::ENTRY,
     random_forest::ENTRY,
-    statistic("category_targets", "target statistics per category and fold, for target encoding", |spec, _| category_targets::build(spec)),
-    statistic("counts", "number of rows in which each column is not 0", |spec, _| counts::build(spec)),
-    statistic("covariance", "means and covariances of numeric columns", covariance::build),
-    statistic("duplicates", "rows with a duplicate id", |spec, _| duplicates::build(spec)),
-    statistic("examples", "the first rows that meet a condition", |spec, _| examples::build(spec)),
-    statistic("moments", "count, missing, mean, variance, min and max of each column", moments::build),
-    statistic(path::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", path::build),
-    statistic("power", "the power transform exponent that makes each column closest to normal", |spec, _| power::build(spec)),
-    statistic("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
-    statistic("profile", "per-column profile of the training rows", profile::build),
-    statistic("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
-    statistic("relations", "association of each column with the target", |spec, _| relations::build(spec)),
-    statistic(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
-    statistic(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
-    statistic("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),
-    statistic("target_summary", "summary of a target column", |spec, _| target_summary::build(spec)),
-    statistic(together::NAME, "shared scan: several statistics in one pass, each over its own columns", together::build),
-    statistic("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
-    statistic(word_vectors::NAME, "word embeddings (word2vec) of a text column", |spec, _| word_vectors::build(spec)),
-    statistic("words", "term vocabulary of each text column", |spec, _| words::build(spec)),
-    Entry { kind: Kind::Metric, ..statistic(assess::NAME, "metrics of several models, slices and bootstrap samples", assess::build) },
-    Entry { kind: Kind::Metric, ..statistic("metrics", "exact metrics of a model per data split", crate::metrics::build) },
+    statistic_entry("category_targets", "target statistics per category and fold, for target encoding", |spec, _| category_targets::build(spec)),
+    statistic_entry("counts", "number of rows in which each column is not 0", |spec, _| counts::build(spec)),
+    statistic_entry("covariance", "means and covariances of numeric columns", covariance::build),
+    statistic_entry("duplicates", "rows with a duplicate id", |spec, _| duplicates::build(spec)),
+    statistic_entry("examples", "the first rows that meet a condition", |spec, _| examples::build(spec)),
+    statistic_entry("moments", "count, missing, mean, variance, min and max of each column", moments::build),
+    statistic_entry(regularization_path::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", regularization_path::build),
+    statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power::build(spec)),
+    statistic_entry("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
+    statistic_entry("profile", "per-column profile of the training rows", profile::build),
+    statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
+    statistic_entry("relations", "association of each column with the target", |spec, _| relations::build(spec)),
+    statistic_entry(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
+    statistic_entry(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
+    statistic_entry("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),
+    statistic_entry("target_summary", "summary of a target column", |spec, _| target_summary::build(spec)),
+    statistic_entry(shared_scan::NAME, "shared scan: several statistics in one pass, each over its own columns", shared_scan::build),
+    statistic_entry("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
+    statistic_entry(word_vectors::NAME, "word embeddings (word2vec) of a text column", |spec, _| word_vectors::build(spec)),
+    statistic_entry("words", "term vocabulary of each text column", |spec, _| words::build(spec)),
+    RegistryEntry { kind: ProgramKind::Metric, ..statistic_entry(assess::NAME, "metrics of several models, slices and bootstrap samples", assess::build) },
+    RegistryEntry { kind: ProgramKind::Metric, ..statistic_entry("metrics", "exact metrics of a model per data split", crate::metrics::build) },
 ];
 
 /// Creates the entry of a program that produces no model. The coordinator sets its parameters.
-const fn statistic(name: &'static str, summary: &'static str, build: BuildFn) -> Entry {
-    Entry {
+const fn statistic_entry(name: &'static str, summary: &'static str, build: BuildFn) -> RegistryEntry {
+    RegistryEntry {
         name,
         summary,
-        kind: Kind::Statistic,
-        same: &[],
-        answers: &[],
+        kind: ProgramKind::Statistic,
+        aliases: &[],
+        external_estimators: &[],
         params: &[],
-        foreign: &[],
+        external_param_hints: &[],
         tasks: &[],
         task: |_| None,
-        takes_text: false,
-        takes_missing: false,
-        wants_shuffled: false,
+        accepts_categories: false,
+        accepts_missing: false,
+        needs_shuffled_rows: false,
         details: &[],
         build,
         check: |_| Ok(()),
@@ -82,11 +82,11 @@ const fn statistic(name: &'static str, summary: &'static str, build: BuildFn) ->
 }
 
 /// Builds a program for a given SIMD instruction set.
-pub type BuildFn = fn(&ProgramSpec, Level) -> Result<Box<dyn Program>, LearnError>;
+pub type BuildFn = fn(&ProgramSpec, SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError>;
 
 /// The purpose of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ProgramKind {
     /// Produces a model, and can be used as `train.algorithm`.
     Learner,
     /// Describes data.
@@ -97,31 +97,31 @@ pub enum Kind {
 
 /// A program in the registry.
 #[derive(Debug, Clone, Copy)]
-pub struct Entry {
+pub struct RegistryEntry {
     /// Name in job files.
     pub name: &'static str,
     /// One line for help.
     pub summary: &'static str,
     /// The program's purpose.
-    pub kind: Kind,
+    pub kind: ProgramKind,
     /// Other libraries' names for the same learner. Job files accept them, with a note.
-    pub same: &'static [&'static str],
+    pub aliases: &'static [&'static str],
     /// Other libraries' estimator names that also imply parameters, each with a hint that names those parameters.
-    pub answers: &'static [(&'static str, &'static str)],
+    pub external_estimators: &'static [(&'static str, &'static str)],
     /// The parameters that it accepts.
-    pub params: &'static [Param],
+    pub params: &'static [ParameterSpec],
     /// Other libraries' parameters that have no direct equivalent, each with a hint.
-    pub foreign: &'static [(&'static str, &'static str)],
+    pub external_param_hints: &'static [(&'static str, &'static str)],
     /// The tasks that it supports; empty if it produces no model.
-    pub tasks: &'static [Task],
+    pub tasks: &'static [PredictionTask],
     /// Returns the task for given parameters, or `None` if it produces no model or the parameters are invalid.
-    pub task: fn(&BTreeMap<String, Value>) -> Option<Task>,
+    pub task: fn(&BTreeMap<String, Value>) -> Option<PredictionTask>,
     /// Whether it accepts string and categorical columns directly, as category indices.
-    pub takes_text: bool,
+    pub accepts_categories: bool,
     /// Whether it accepts missing features (NaN, or no category) in training and prediction.
-    pub takes_missing: bool,
+    pub accepts_missing: bool,
     /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
-    pub wants_shuffled: bool,
+    pub needs_shuffled_rows: bool,
     /// The additional outputs that `predict` can request from its models: `explain`, `leaves`, `staged`.
     pub details: &'static [&'static str],
     /// Builds the program.
@@ -132,36 +132,36 @@ pub struct Entry {
 
 /// The result of looking up a parameter name for a learner.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Named {
+pub enum ParameterLookup {
     /// The name of a parameter.
-    Param(&'static Param),
+    Param(&'static ParameterSpec),
     /// An alias or another spelling of a parameter.
-    Same(&'static Param),
+    Alias(&'static ParameterSpec),
     /// Another library's parameter that has no direct equivalent, with a hint.
-    Foreign(&'static str),
+    External(&'static str),
     /// A reserved name that is not supported yet.
-    Later,
+    Reserved,
     /// An unknown name.
     Unknown,
 }
 
 /// The result of looking up the value of `algorithm`.
 #[derive(Debug, Clone, Copy)]
-pub enum Called {
+pub enum LearnerLookup {
     /// The name of a learner.
-    Learner(&'static Entry),
+    Learner(&'static RegistryEntry),
     /// An alias or another spelling of a learner.
-    Same(&'static Entry),
+    Alias(&'static RegistryEntry),
     /// Another library's estimator that corresponds to a learner with certain parameters, which the hint names.
-    More(&'static Entry, &'static str),
+    WithHint(&'static RegistryEntry, &'static str),
     /// A reserved learner that is not supported yet.
-    Later,
+    Reserved,
     /// An unknown name.
     Unknown,
 }
 
 /// Hints for other libraries' parameters that apply to every learner.
-const EVERYWHERE: &[(&str, &str)] = &[
+const COMMON_PARAM_HINTS: &[(&str, &str)] = &[
     ("sample_weight", "name the column in `columns.weight`"),
     ("weightCol", "name the column in `columns.weight`"),
     ("offsetCol", "name the column in `columns.offset`"),
@@ -188,10 +188,10 @@ const EVERYWHERE: &[(&str, &str)] = &[
 ];
 
 /// Parameters that are reserved for every learner.
-const LATER: &[&str] = &["class_weight", "early_stopping", "warm_start", "sample"];
+const RESERVED_PARAMS: &[&str] = &["class_weight", "early_stopping", "warm_start", "sample"];
 
 /// Learner names that are reserved but not supported yet.
-const LATER_LEARNERS: &[&str] = &[
+const RESERVED_LEARNERS: &[&str] = &[
     "huber",
     "glm",
     "linear_svm",
@@ -214,70 +214,77 @@ const LATER_LEARNERS: &[&str] = &[
     "isotonic_regression",
 ];
 
-fn answer(answers: &'static [(&'static str, &'static str)], name: &str) -> Option<&'static str> {
-    answers.iter().find(|(known, _)| folded(known) == folded(name)).map(|(_, answer)| *answer)
+fn find_hint(hints: &'static [(&'static str, &'static str)], name: &str) -> Option<&'static str> {
+    hints.iter().find(|(candidate, _)| normalize_name(candidate) == normalize_name(name)).map(|(_, answer)| *answer)
 }
 
-impl Entry {
+impl RegistryEntry {
     /// Looks up a parameter name, including aliases and other libraries' names.
-    pub fn named(&self, name: &str) -> Named {
+    pub fn lookup_parameter(&self, name: &str) -> ParameterLookup {
         if let Some(param) = self.params.iter().find(|param| param.name == name) {
-            return Named::Param(param);
+            return ParameterLookup::Param(param);
         }
-        let same = self.params.iter().find(|param| param.is_called(name)).map(Named::Same);
-        let foreign = || answer(self.foreign, name).or_else(|| answer(EVERYWHERE, name)).map(Named::Foreign);
-        let later = if LATER.contains(&name) { Named::Later } else { Named::Unknown };
-        same.or_else(foreign).unwrap_or(later)
+        let alias = self.params.iter().find(|param| param.matches_name(name)).map(ParameterLookup::Alias);
+        let external = || {
+            find_hint(self.external_param_hints, name)
+                .or_else(|| find_hint(COMMON_PARAM_HINTS, name))
+                .map(ParameterLookup::External)
+        };
+        let fallback = if RESERVED_PARAMS.contains(&name) { ParameterLookup::Reserved } else { ParameterLookup::Unknown };
+        alias.or_else(external).unwrap_or(fallback)
     }
 
     /// Returns the parameter that early stopping reduces (`trees` or `epochs`), if the learner supports early stopping.
-    pub fn rounds(&self) -> Option<&'static Param> {
-        self.effort().filter(|_| self.params.iter().any(|param| param.name == "early_stopping"))
+    pub fn early_stopping_parameter(&self) -> Option<&'static ParameterSpec> {
+        self.budget_parameter().filter(|_| self.params.iter().any(|param| param.name == "early_stopping"))
     }
 
     /// Returns the parameter that sets the training budget (`trees` or `epochs`), if there is one.
-    pub fn effort(&self) -> Option<&'static Param> {
+    pub fn budget_parameter(&self) -> Option<&'static ParameterSpec> {
         self.params.iter().find(|param| ["trees", "epochs"].contains(&param.name))
     }
 
     /// Returns whether the learner is supervised. An unsupervised learner may still be evaluated against a target.
     pub fn needs_target(&self) -> bool {
-        self.tasks.iter().any(|task| task.facts().learns_target)
+        self.tasks.iter().any(|task| task.info().is_supervised)
     }
 }
 
 /// Looks a program up by name.
-pub fn find(name: &str) -> Result<&'static Entry, LearnError> {
-    ALGORITHMS.iter().find(|e| e.name == name).ok_or_else(|| unknown(name, ALGORITHMS.iter()))
+pub fn find(name: &str) -> Result<&'static RegistryEntry, LearnError> {
+    ALGORITHMS.iter().find(|e| e.name == name).ok_or_else(|| unknown_algorithm_error(name, ALGORITHMS.iter()))
 }
 
 /// Looks a learner up by name.
-pub fn learner(name: &str) -> Result<&'static Entry, LearnError> {
-    learners().find(|e| e.name == name).ok_or_else(|| unknown(name, learners()))
+pub fn learner(name: &str) -> Result<&'static RegistryEntry, LearnError> {
+    learners().find(|e| e.name == name).ok_or_else(|| unknown_algorithm_error(name, learners()))
 }
 
 /// Returns all learners.
-pub fn learners() -> impl Iterator<Item = &'static Entry> {
-    ALGORITHMS.iter().filter(|entry| entry.kind == Kind::Learner)
+pub fn learners() -> impl Iterator<Item = &'static RegistryEntry> {
+    ALGORITHMS.iter().filter(|entry| entry.kind == ProgramKind::Learner)
 }
 
 /// Looks up a learner name, including aliases and other libraries' estimator names.
-pub fn called(name: &str) -> Called {
+pub fn lookup_learner(name: &str) -> LearnerLookup {
     if let Some(learner) = learners().find(|entry| entry.name == name) {
-        return Called::Learner(learner);
+        return LearnerLookup::Learner(learner);
     }
-    let alike = |entry: &&Entry| std::iter::once(&entry.name).chain(entry.same).any(|known| folded(known) == folded(name));
-    if let Some(learner) = learners().find(alike) {
-        return Called::Same(learner);
+    let matches_alias = |entry: &&RegistryEntry| {
+        std::iter::once(&entry.name).chain(entry.aliases).any(|candidate| normalize_name(candidate) == normalize_name(name))
+    };
+    if let Some(learner) = learners().find(matches_alias) {
+        return LearnerLookup::Alias(learner);
     }
-    let more = learners().find_map(|entry| answer(entry.answers, name).map(|more| Called::More(entry, more)));
-    let is_later = LATER_LEARNERS.iter().any(|later| folded(later) == folded(name));
-    more.unwrap_or(if is_later { Called::Later } else { Called::Unknown })
+    let more =
+        learners().find_map(|entry| find_hint(entry.external_estimators, name).map(|more| LearnerLookup::WithHint(entry, more)));
+    let is_reserved = RESERVED_LEARNERS.iter().any(|later| normalize_name(later) == normalize_name(name));
+    more.unwrap_or(if is_reserved { LearnerLookup::Reserved } else { LearnerLookup::Unknown })
 }
 
 /// Returns the task of a learner with these parameters, or `None` if the learner is unknown or the parameters are
 /// invalid.
-pub fn task(name: &str, params: &BTreeMap<String, Value>) -> Option<Task> {
+pub fn task(name: &str, params: &BTreeMap<String, Value>) -> Option<PredictionTask> {
     learner(name).ok().and_then(|entry| (entry.task)(params))
 }
 
@@ -287,18 +294,18 @@ pub fn check_params(name: &str, params: &BTreeMap<String, Value>) -> Result<(), 
 }
 
 /// Looks a program up, validates its parameters, and builds it for the best SIMD instruction set of this machine.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    build_at(spec, Level::detect())
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    build_with_simd(spec, SimdLevel::detect())
 }
 
 /// Like [`build`], but with a given SIMD instruction set.
-pub fn build_at(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
+pub fn build_with_simd(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     (find(&spec.name)?.build)(spec, level)
 }
 
-fn unknown<'e>(name: &str, entries: impl Iterator<Item = &'e Entry>) -> LearnError {
+fn unknown_algorithm_error<'e>(name: &str, entries: impl Iterator<Item = &'e RegistryEntry>) -> LearnError {
     let names: Vec<&str> = entries.map(|e| e.name).collect();
-    let hint = match nearest(name, names.iter().copied()) {
+    let hint = match closest_name(name, names.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
         None => format!("valid algorithms are {}", names.join(", ")),
     };
@@ -312,7 +319,7 @@ mod tests {
     use serde_json::json;
 
     fn check(name: &str, params: Value, expected: &str) {
-        let map = crate::params::map_of(&params).unwrap();
+        let map = crate::parameter_reader::to_parameter_map(&params).unwrap();
         let text = check_params(name, &map).map_or_else(|e| e.to_string(), |()| "fine".into());
         assert!(text.contains(expected), "{name} {params}: {text}");
     }
@@ -338,41 +345,41 @@ mod tests {
     }
 
     #[test]
-    fn every_row_holds_what_it_says() {
+    fn parameter_tables_are_consistent() {
         for entry in learners() {
             for param in entry.params {
                 let at = format!("{}.{}", entry.name, param.name);
                 assert!(param.schema().is_object(), "{at}");
-                assert!(param.unsaid.value().is_none_or(|value| param.range.holds(&value)), "{at}: {:?}", param.unsaid);
-                assert_eq!(entry.named(param.name), Named::Param(param), "{at}");
-                for name in param.same {
-                    assert_eq!(entry.named(name), Named::Same(param), "{at} as {name}");
+                assert!(param.default.value().is_none_or(|value| param.range.accepts(&value)), "{at}: {:?}", param.default);
+                assert_eq!(entry.lookup_parameter(param.name), ParameterLookup::Param(param), "{at}");
+                for name in param.aliases {
+                    assert_eq!(entry.lookup_parameter(name), ParameterLookup::Alias(param), "{at} as {name}");
                 }
             }
-            for (name, answer) in entry.foreign {
-                assert_eq!(entry.named(name), Named::Foreign(answer), "{} {name}", entry.name);
+            for (name, answer) in entry.external_param_hints {
+                assert_eq!(entry.lookup_parameter(name), ParameterLookup::External(answer), "{} {name}", entry.name);
             }
             // Setting every parameter explicitly to its default must be accepted.
-            let usual = entry.params.iter().filter_map(|param| Some((param.name.to_owned(), param.unsaid.value()?)));
-            let mut usual: BTreeMap<String, Value> = usual.collect();
-            usual.retain(|name, _| !["drop_rate", "max_drop", "skip_drop"].contains(&name.as_str()));
-            usual.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), json!(entry.tasks[0].name()))));
-            usual.extend((entry.name == "kmeans").then(|| ("k".to_owned(), json!(5))));
-            usual.remove("class_weight");
-            assert_eq!(check_params(entry.name, &usual), Ok(()), "{}", entry.name);
+            let defaults = entry.params.iter().filter_map(|param| Some((param.name.to_owned(), param.default.value()?)));
+            let mut defaults: BTreeMap<String, Value> = defaults.collect();
+            defaults.retain(|name, _| !["drop_rate", "max_drop", "skip_drop"].contains(&name.as_str()));
+            defaults.extend((entry.tasks.len() > 1).then(|| ("task".to_owned(), json!(entry.tasks[0].name()))));
+            defaults.extend((entry.name == "kmeans").then(|| ("k".to_owned(), json!(5))));
+            defaults.remove("class_weight");
+            assert_eq!(check_params(entry.name, &defaults), Ok(()), "{}", entry.name);
         }
     }
 
     #[test]
-    fn names_of_other_tools_lead_to_what_works() {
+    fn names_from_other_libraries_resolve() {
         let name = |called| match called {
-            Called::Learner(entry) => entry.name.to_owned(),
-            Called::Same(entry) => format!("= {}", entry.name),
-            Called::More(entry, more) => format!("{} {more}", entry.name),
-            Called::Later => "later".to_owned(),
-            Called::Unknown => "unknown".to_owned(),
+            LearnerLookup::Learner(entry) => entry.name.to_owned(),
+            LearnerLookup::Alias(entry) => format!("= {}", entry.name),
+            LearnerLookup::WithHint(entry, more) => format!("{} {more}", entry.name),
+            LearnerLookup::Reserved => "later".to_owned(),
+            LearnerLookup::Unknown => "unknown".to_owned(),
         };
-        let check = |theirs: &str, expected: &str| assert_eq!(name(called(theirs)), expected, "{theirs}");
+        let check = |theirs: &str, expected: &str| assert_eq!(name(lookup_learner(theirs)), expected, "{theirs}");
         check("random_forest", "random_forest");
         check("RandomForest", "= random_forest");
         check("lightgbm", "= gradient_boosting");
@@ -381,18 +388,25 @@ mod tests {
         check("bisecting_kmeans", "later");
         check("banana", "unknown");
         for (i, learner) in learners().enumerate() {
-            let names = |entry: &Entry| -> Vec<String> {
-                let answers = entry.answers.iter().map(|(name, _)| name);
-                std::iter::once(&entry.name).chain(entry.same).chain(answers).map(|name| folded(name)).collect()
+            let names = |entry: &RegistryEntry| -> Vec<String> {
+                let answers = entry.external_estimators.iter().map(|(name, _)| name);
+                std::iter::once(&entry.name).chain(entry.aliases).chain(answers).map(|name| normalize_name(name)).collect()
             };
             let others: Vec<String> = learners().take(i).flat_map(names).collect();
-            assert!(names(learner).iter().all(|name| !others.contains(name)), "{} shares a name with another learner", learner.name);
+            assert!(
+                names(learner).iter().all(|name| !others.contains(name)),
+                "{} shares a name with another learner",
+                learner.name
+            );
         }
         let trees = find("gradient_boosting").unwrap();
-        assert!(matches!(trees.named("numLeaves"), Named::Same(param) if param.name == "max_leaves"));
-        assert!(matches!(trees.named("n_jobs"), Named::Foreign(_)) && trees.named("sample") == Named::Later);
+        assert!(matches!(trees.lookup_parameter("numLeaves"), ParameterLookup::Alias(param) if param.name == "max_leaves"));
         assert!(
-            matches!(find("linear_regression").unwrap().named("alpha"), Named::Foreign(text) if text.contains("`l1: a` for Lasso"))
+            matches!(trees.lookup_parameter("n_jobs"), ParameterLookup::External(_))
+                && trees.lookup_parameter("sample") == ParameterLookup::Reserved
+        );
+        assert!(
+            matches!(find("linear_regression").unwrap().lookup_parameter("alpha"), ParameterLookup::External(text) if text.contains("`l1: a` for Lasso"))
         );
     }
 }

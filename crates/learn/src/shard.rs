@@ -3,7 +3,7 @@
 //! Each column is a plain vector, and the rows are stably grouped by data split. This module has no knowledge of files
 //! or Arrow; `sheaf-dataflow` encodes the shards.
 
-mod picked;
+mod take;
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
@@ -11,42 +11,42 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::entry::{packed, unpacked};
+use crate::sparse_entry::{pack_entry, unpack_entry};
 
 /// A reference-counted, copy-on-write slice of a vector. Cloning and slicing share the values, and mutation copies them
 /// if they are shared.
 #[derive(Debug, Clone)]
-pub struct Shared<T> {
+pub struct SharedSlice<T> {
     values: Arc<Vec<T>>,
     start: usize,
     end: usize,
 }
 
-impl<T> Shared<T> {
+impl<T> SharedSlice<T> {
     /// Returns a subslice without copying.
     ///
     /// # Panics
     /// Panics if the range is out of bounds.
     #[must_use]
-    pub fn part(&self, rows: Range<usize>) -> Self {
+    pub fn slice(&self, rows: Range<usize>) -> Self {
         assert!(rows.start <= rows.end && rows.end <= self.len(), "the range is out of bounds");
         Self { values: Arc::clone(&self.values), start: self.start + rows.start, end: self.start + rows.end }
     }
 }
 
-impl<T: PartialEq> PartialEq for Shared<T> {
+impl<T: PartialEq> PartialEq for SharedSlice<T> {
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }
 }
 
-impl<T> Default for Shared<T> {
+impl<T> Default for SharedSlice<T> {
     fn default() -> Self {
         Self::from(Vec::new())
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for SharedSlice<T> {
     type Target = [T];
 
     #[inline]
@@ -55,20 +55,20 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-impl<T: Clone> DerefMut for Shared<T> {
+impl<T: Clone> DerefMut for SharedSlice<T> {
     fn deref_mut(&mut self) -> &mut [T] {
         &mut Arc::<Vec<T>>::make_mut(&mut self.values)[self.start..self.end]
     }
 }
 
-impl<T> From<Vec<T>> for Shared<T> {
+impl<T> From<Vec<T>> for SharedSlice<T> {
     fn from(values: Vec<T>) -> Self {
         let end = values.len();
         Self { values: Arc::new(values), start: 0, end }
     }
 }
 
-impl<T> FromIterator<T> for Shared<T> {
+impl<T> FromIterator<T> for SharedSlice<T> {
     fn from_iter<I: IntoIterator<Item = T>>(values: I) -> Self {
         Self::from(values.into_iter().collect::<Vec<T>>())
     }
@@ -77,7 +77,7 @@ impl<T> FromIterator<T> for Shared<T> {
 /// The data split that a row belongs to. It is assigned before anything is fitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Segment {
+pub enum DataSplit {
     /// Rows that models and features are fitted on.
     Train = 0,
     /// Rows for model selection and early stopping.
@@ -86,63 +86,63 @@ pub enum Segment {
     Test = 2,
 }
 
-impl Segment {
+impl DataSplit {
     /// All splits, in the order in which a shard stores them.
-    pub const ALL: [Segment; 3] = [Segment::Train, Segment::Validation, Segment::Test];
+    pub const ALL: [DataSplit; 3] = [DataSplit::Train, DataSplit::Validation, DataSplit::Test];
 
     /// Parses the name of a split.
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|segment| segment.name() == name)
     }
 
     /// Returns the name that job files and results use.
     pub fn name(self) -> &'static str {
         match self {
-            Segment::Train => "train",
-            Segment::Validation => "validation",
-            Segment::Test => "test",
+            DataSplit::Train => "train",
+            DataSplit::Validation => "validation",
+            DataSplit::Test => "test",
         }
     }
 }
 
 /// One column of an encoded shard; every variant holds `rows` values.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Column {
+pub enum EncodedColumn {
     /// Numbers that all round-trip through f32. A missing value is NaN.
-    F32(Shared<f32>),
+    F32(SharedSlice<f32>),
     /// Numbers. A missing value is NaN.
-    F64(Shared<f64>),
+    F64(SharedSlice<f64>),
     /// Category indices. An index at or above the schema's number of categories means missing or unknown.
-    Code(Shared<u32>),
+    Code(SharedSlice<u32>),
     /// Sparse rows in CSR format: row `i` has the entries `offsets[i]..offsets[i + 1]`.
     Sparse {
         /// Offsets into `entries`; one more than the number of rows.
-        offsets: Shared<u32>,
+        offsets: SharedSlice<u32>,
         /// Pairs of feature index and value, in ascending order of index within a row.
-        entries: Shared<(u32, f32)>,
+        entries: SharedSlice<(u32, f32)>,
     },
     /// Sparse rows whose entries are each packed into 32 bits.
     Packed {
         /// Offsets into `entries`; one more than the number of rows.
-        offsets: Shared<u32>,
+        offsets: SharedSlice<u32>,
         /// The packed entries, in ascending order of feature index within a row.
-        entries: Shared<u32>,
+        entries: SharedSlice<u32>,
     },
     /// Values of any type as bytes, for vocabularies.
     Bytes {
         /// Index of the row's value; [`NULL`] is null.
-        codes: Shared<u32>,
+        codes: SharedSlice<u32>,
         /// The values, in any order and possibly with duplicates.
-        values: Shared<Box<[u8]>>,
+        values: SharedSlice<Box<[u8]>>,
     },
 }
 
 /// The index that marks a null in [`EncodedColumn::Bytes`].
 pub const NULL: u32 = u32::MAX;
 
-impl Column {
+impl EncodedColumn {
     /// Creates a bytes column from its values; `None` is null.
-    pub fn bytes_of(rows: impl IntoIterator<Item = Option<Box<[u8]>>>) -> Self {
+    pub fn from_byte_values(rows: impl IntoIterator<Item = Option<Box<[u8]>>>) -> Self {
         let mut values = Vec::new();
         let code = |value: Option<Box<[u8]>>| match value {
             None => NULL,
@@ -152,66 +152,68 @@ impl Column {
             }
         };
         let codes = rows.into_iter().map(code).collect();
-        Column::Bytes { codes, values: values.into() }
+        EncodedColumn::Bytes { codes, values: values.into() }
     }
 
     /// Creates a sparse column, with packed entries if that is lossless.
     pub fn sparse(offsets: Vec<u32>, entries: Vec<(u32, f32)>) -> Self {
         // Allocate the exact capacity: a vector that grows could hold up to twice the memory that is accounted for.
-        let mut small: Vec<u32> = Vec::with_capacity(entries.len());
-        small.extend(entries.iter().map_while(|(slot, value)| packed(*slot, *value)));
-        match small.len() == entries.len() {
-            true => Column::Packed { offsets: offsets.into(), entries: small.into() },
-            false => Column::Sparse { offsets: offsets.into(), entries: entries.into() },
+        let mut packed_entries: Vec<u32> = Vec::with_capacity(entries.len());
+        packed_entries.extend(entries.iter().map_while(|(slot, value)| pack_entry(*slot, *value)));
+        match packed_entries.len() == entries.len() {
+            true => EncodedColumn::Packed { offsets: offsets.into(), entries: packed_entries.into() },
+            false => EncodedColumn::Sparse { offsets: offsets.into(), entries: entries.into() },
         }
     }
 
     /// Returns the value of row `i` as f64, or `None` if the column is not numeric.
     pub fn number(&self, i: usize) -> Option<f64> {
         match self {
-            Column::F32(v) => Some(f64::from(v[i])),
-            Column::F64(v) => Some(v[i]),
+            EncodedColumn::F32(v) => Some(f64::from(v[i])),
+            EncodedColumn::F64(v) => Some(v[i]),
             _ => None,
         }
     }
 
     /// Returns the feature indices and values of row `i`. The result is empty if the column is not sparse.
     pub fn entries(&self, i: usize) -> Vec<(u32, f32)> {
-        let own = |offsets: &[u32]| offsets[i] as usize..offsets[i + 1] as usize;
+        let entry_range = |offsets: &[u32]| offsets[i] as usize..offsets[i + 1] as usize;
         match self {
-            Column::Sparse { offsets, entries } => entries[own(offsets)].to_vec(),
-            Column::Packed { offsets, entries } => entries[own(offsets)].iter().copied().map(unpacked).collect(),
+            EncodedColumn::Sparse { offsets, entries } => entries[entry_range(offsets)].to_vec(),
+            EncodedColumn::Packed { offsets, entries } => {
+                entries[entry_range(offsets)].iter().copied().map(unpack_entry).collect()
+            }
             _ => Vec::new(),
         }
     }
 
     /// Returns a range of rows without copying.
     #[must_use]
-    pub fn part(&self, rows: Range<usize>) -> Self {
+    pub fn slice(&self, rows: Range<usize>) -> Self {
         match self {
-            Column::F32(v) => Column::F32(v.part(rows)),
-            Column::F64(v) => Column::F64(v.part(rows)),
-            Column::Code(v) => Column::Code(v.part(rows)),
-            Column::Sparse { offsets, entries } => {
-                Column::Sparse { offsets: offsets.part(rows.start..rows.end + 1), entries: entries.clone() }
+            EncodedColumn::F32(v) => EncodedColumn::F32(v.slice(rows)),
+            EncodedColumn::F64(v) => EncodedColumn::F64(v.slice(rows)),
+            EncodedColumn::Code(v) => EncodedColumn::Code(v.slice(rows)),
+            EncodedColumn::Sparse { offsets, entries } => {
+                EncodedColumn::Sparse { offsets: offsets.slice(rows.start..rows.end + 1), entries: entries.clone() }
             }
-            Column::Packed { offsets, entries } => {
-                Column::Packed { offsets: offsets.part(rows.start..rows.end + 1), entries: entries.clone() }
+            EncodedColumn::Packed { offsets, entries } => {
+                EncodedColumn::Packed { offsets: offsets.slice(rows.start..rows.end + 1), entries: entries.clone() }
             }
-            Column::Bytes { codes, values } => Column::Bytes { codes: codes.part(rows), values: values.clone() },
+            EncodedColumn::Bytes { codes, values } => EncodedColumn::Bytes { codes: codes.slice(rows), values: values.clone() },
         }
     }
 
     /// Returns the column's size in memory.
     pub fn bytes(&self) -> usize {
         match self {
-            Column::F32(v) => v.len() * 4,
-            Column::F64(v) => v.len() * 8,
-            Column::Code(v) => v.len() * 4,
-            Column::Sparse { offsets, entries } => offsets.len() * 4 + entries.len() * 8,
-            Column::Packed { offsets, entries } => (offsets.len() + entries.len()) * 4,
+            EncodedColumn::F32(v) => v.len() * 4,
+            EncodedColumn::F64(v) => v.len() * 8,
+            EncodedColumn::Code(v) => v.len() * 4,
+            EncodedColumn::Sparse { offsets, entries } => offsets.len() * 4 + entries.len() * 8,
+            EncodedColumn::Packed { offsets, entries } => (offsets.len() + entries.len()) * 4,
             // Each value also costs a pointer, a length and allocator overhead.
-            Column::Bytes { codes, values } => codes.len() * 4 + values.iter().map(|b| b.len() + 32).sum::<usize>(),
+            EncodedColumn::Bytes { codes, values } => codes.len() * 4 + values.iter().map(|b| b.len() + 32).sum::<usize>(),
         }
     }
 }
@@ -222,20 +224,20 @@ impl Column {
 /// the rows of the other folds followed by its own rows then form one contiguous window. Each column is thus encoded
 /// only once for all folds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Frame {
+pub struct ShardRowLayout {
     /// The number of rows in each data split.
-    pub segments: [usize; 3],
+    pub split_rows: [usize; 3],
     /// The number of training rows in each fold; empty without cross-validation.
     pub folds: Vec<usize>,
 }
 
-impl Frame {
+impl ShardRowLayout {
     /// Returns the number of stored rows, including those that are repeated for the folds.
-    pub fn stored(&self) -> usize {
-        self.repeated() + self.segments.iter().sum::<usize>()
+    pub fn stored_rows(&self) -> usize {
+        self.repeated_rows() + self.split_rows.iter().sum::<usize>()
     }
 
-    fn repeated(&self) -> usize {
+    fn repeated_rows(&self) -> usize {
         self.folds.split_last().map_or(0, |(_, others)| others.iter().sum())
     }
 
@@ -243,16 +245,16 @@ impl Frame {
     ///
     /// If a fold is held out, it becomes the validation split, the other folds become the training split, and all other
     /// rows are excluded. Returns `None` if the fold does not exist.
-    pub fn seen(&self, held_out: Option<u32>) -> Option<(Range<usize>, [usize; 4])> {
-        let [train, validation, test] = self.segments;
+    pub fn fold_window(&self, held_out: Option<u32>) -> Option<(Range<usize>, [usize; 4])> {
+        let [train, validation, test] = self.split_rows;
         let Some(fold) = held_out else {
-            let first = self.repeated();
-            return Some((first..self.stored(), [0, train, train + validation, train + validation + test]));
+            let first = self.repeated_rows();
+            return Some((first..self.stored_rows(), [0, train, train + validation, train + validation + test]));
         };
-        let own = *self.folds.get(fold as usize)?;
+        let fold_rows = *self.folds.get(fold as usize)?;
         // The window starts at the next fold, wrapping around after the last.
         let first = self.folds[..(fold as usize + 1) % self.folds.len()].iter().sum::<usize>();
-        Some((first..first + train, [0, train - own, train, train]))
+        Some((first..first + train, [0, train - fold_rows, train, train]))
     }
 }
 
@@ -267,46 +269,46 @@ pub struct EncodedShard {
     /// The first row of each data split, followed by `rows`: split `s` is `bounds[s]..bounds[s + 1]`.
     pub bounds: [usize; 4],
     /// Feature columns in schema order.
-    pub columns: Vec<Column>,
+    pub columns: Vec<EncodedColumn>,
     /// The target, if the encoding specification has one.
-    pub target: Option<Shared<f64>>,
+    pub target: Option<SharedSlice<f64>>,
     /// The row weights; `None` means all 1.
-    pub weight: Option<Shared<f64>>,
+    pub weight: Option<SharedSlice<f64>>,
     /// The offsets of the linear predictor; `None` means all 0.
-    pub offset: Option<Shared<f64>>,
+    pub offset: Option<SharedSlice<f64>>,
     /// The query group of each row, for ranking. The rows of a group are contiguous and in one data split.
-    pub query: Option<Shared<u32>>,
+    pub query: Option<SharedSlice<u32>>,
     /// The 128-bit row ids, if the encoding specification requests them.
-    pub row_ids: Option<Shared<u128>>,
+    pub row_ids: Option<SharedSlice<u128>>,
 }
 
 impl EncodedShard {
     /// Restricts a shard with the given layout to the rows that a program reads; see [`ShardRowLayout::fold_window`].
     #[must_use]
-    pub fn seen(mut self, frame: &Frame, held_out: Option<u32>) -> Option<Self> {
-        let (rows, bounds) = frame.seen(held_out)?;
+    pub fn into_fold_window(mut self, layout: &ShardRowLayout, held_out: Option<u32>) -> Option<Self> {
+        let (rows, bounds) = layout.fold_window(held_out)?;
         (self.rows, self.bounds) = (rows.len(), bounds);
-        if rows.len() < frame.stored() {
-            let part = |column: &Column| column.part(rows.clone());
+        if rows.len() < layout.stored_rows() {
+            let part = |column: &EncodedColumn| column.slice(rows.clone());
             self.columns = self.columns.iter().map(part).collect();
             for values in [&mut self.target, &mut self.weight, &mut self.offset].into_iter().flatten() {
-                *values = values.part(rows.clone());
+                *values = values.slice(rows.clone());
             }
-            self.query = self.query.map(|numbers| numbers.part(rows.clone()));
-            self.row_ids = self.row_ids.map(|ids| ids.part(rows));
+            self.query = self.query.map(|numbers| numbers.slice(rows.clone()));
+            self.row_ids = self.row_ids.map(|ids| ids.slice(rows));
         }
         Some(self)
     }
 
     /// Returns the row range of a data split.
-    pub fn range(&self, segment: Segment) -> std::ops::Range<usize> {
+    pub fn range(&self, segment: DataSplit) -> std::ops::Range<usize> {
         self.bounds[segment as usize]..self.bounds[segment as usize + 1]
     }
 
     /// Returns the shard's size in memory.
     pub fn bytes(&self) -> usize {
         let numbers = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
-        let columns = self.columns.iter().map(Column::bytes);
+        let columns = self.columns.iter().map(EncodedColumn::bytes);
         let queries = self.query.as_ref().map_or(0, |v| v.len() * 4);
         columns.chain(numbers).sum::<usize>() + queries + self.row_ids.as_ref().map_or(0, |v| v.len() * 16)
     }
@@ -314,7 +316,7 @@ impl EncodedShard {
 
 /// A feature column as an algorithm sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Feature {
+pub struct EncodedFeature {
     /// Column name.
     pub name: String,
     /// The column's encoding.
@@ -369,30 +371,30 @@ impl FeatureKind {
     }
 }
 
-impl Feature {
+impl EncodedFeature {
     /// Returns the display name of one of the column's feature indices.
-    pub fn slot_name(&self, slot: usize) -> String {
+    pub fn expanded_name(&self, index: usize) -> String {
         match &self.kind {
             FeatureKind::Numeric { .. } => self.name.clone(),
             FeatureKind::Slots { names } | FeatureKind::Words { names } => {
-                format!("{}={}", self.name, names.get(slot).map_or("", String::as_str))
+                format!("{}={}", self.name, names.get(index).map_or("", String::as_str))
             }
-            FeatureKind::Sparse { .. } => format!("{}[{slot}]", self.name),
+            FeatureKind::Sparse { .. } => format!("{}[{index}]", self.name),
         }
     }
 }
 
 /// The feature columns and the target classes of encoded shards.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Schema {
+pub struct EncodedSchema {
     /// Feature columns in the order of `EncodedShard::columns`.
-    pub features: Vec<Feature>,
+    pub features: Vec<EncodedFeature>,
     /// The class names: negative then positive for a binary target, all classes for a multiclass target, and empty for
     /// regression. Shards store a class as its index in this list.
     pub classes: Vec<String>,
 }
 
-impl Schema {
+impl EncodedSchema {
     /// Returns the total number of feature indices of all columns.
     pub fn width(&self) -> usize {
         self.features.iter().map(|f| f.kind.width()).sum()
@@ -424,19 +426,20 @@ impl Schema {
     }
 
     /// Returns the display name of every feature index, in order.
-    pub fn slot_names(&self) -> Vec<String> {
-        let names = |feature: &Feature| (0..feature.kind.width()).map(|slot| feature.slot_name(slot)).collect::<Vec<_>>();
+    pub fn expanded_names(&self) -> Vec<String> {
+        let names =
+            |feature: &EncodedFeature| (0..feature.kind.width()).map(|slot| feature.expanded_name(slot)).collect::<Vec<_>>();
         self.features.iter().flat_map(names).collect()
     }
 
     /// Returns the index and name of every dense feature, for warnings. Sparse features are left out, because an empty
     /// hash bucket is not worth reporting.
-    pub fn dense_slots(&self) -> Vec<(usize, String)> {
+    pub fn dense_feature_names(&self) -> Vec<(usize, String)> {
         let (mut out, mut first) = (Vec::new(), 0);
         for feature in &self.features {
             let width = feature.kind.width();
             if !feature.kind.is_sparse() {
-                out.extend((0..width).map(|slot| (first + slot, feature.slot_name(slot))));
+                out.extend((0..width).map(|slot| (first + slot, feature.expanded_name(slot))));
             }
             first += width;
         }
@@ -451,14 +454,18 @@ mod tests {
 
     /// Builds a shard of row numbers in the encoder's layout: fold by fold, then all but the last fold again, then the
     /// other rows.
-    fn laid_out(folds: &[&[u32]], rest: &[u32]) -> (Frame, EncodedShard) {
+    fn shard_with_folds(folds: &[&[u32]], rest: &[u32]) -> (ShardRowLayout, EncodedShard) {
         let once = folds.concat();
         let again = folds[..folds.len() - 1].concat();
         let codes: Vec<u32> = [once.as_slice(), &again, rest].concat();
         let ends: Vec<u32> = (0..=codes.len() as u32).collect();
         let entries: Vec<(u32, f32)> = codes.iter().map(|code| (*code, 1.0)).collect();
-        let columns = vec![Column::Code(codes.clone().into()), Column::Sparse { offsets: ends.into(), entries: entries.into() }];
-        let frame = Frame { segments: [once.len(), 0, rest.len()], folds: folds.iter().map(|fold| fold.len()).collect() };
+        let columns = vec![
+            EncodedColumn::Code(codes.clone().into()),
+            EncodedColumn::Sparse { offsets: ends.into(), entries: entries.into() },
+        ];
+        let frame =
+            ShardRowLayout { split_rows: [once.len(), 0, rest.len()], folds: folds.iter().map(|fold| fold.len()).collect() };
         let shard = EncodedShard {
             rows: codes.len(),
             columns,
@@ -468,10 +475,10 @@ mod tests {
         (frame, shard)
     }
 
-    fn seen(of: &(Frame, EncodedShard), held_out: Option<u32>) -> (Vec<u32>, [usize; 4]) {
-        let shard = of.1.clone().seen(&of.0, held_out).unwrap();
-        let Column::Code(codes) = &shard.columns[0] else { panic!("codes") };
-        let Column::Sparse { offsets, entries } = &shard.columns[1] else { panic!("entries") };
+    fn window_rows(fixture: &(ShardRowLayout, EncodedShard), held_out: Option<u32>) -> (Vec<u32>, [usize; 4]) {
+        let shard = fixture.1.clone().into_fold_window(&fixture.0, held_out).unwrap();
+        let EncodedColumn::Code(codes) = &shard.columns[0] else { panic!("codes") };
+        let EncodedColumn::Sparse { offsets, entries } = &shard.columns[1] else { panic!("entries") };
         let slots: Vec<u32> = offsets.windows(2).map(|ends| entries[ends[0] as usize].0).collect();
         assert_eq!((slots.as_slice(), shard.rows), (&codes[..], codes.len()));
         assert!(shard.row_ids.unwrap().iter().map(|id| *id as u32).eq(codes.iter().copied()));
@@ -479,26 +486,29 @@ mod tests {
     }
 
     #[test]
-    fn every_fold_stands_behind_the_others() {
-        let shard = laid_out(&[&[1, 2], &[3], &[], &[4, 5, 6]], &[7, 8]);
-        assert_eq!(shard.0.stored(), 11);
-        assert_eq!(seen(&shard, None), (vec![4, 5, 6, 1, 2, 3, 7, 8], [0, 6, 6, 8]));
-        assert_eq!(seen(&shard, Some(0)), (vec![3, 4, 5, 6, 1, 2], [0, 4, 6, 6]));
-        assert_eq!(seen(&shard, Some(1)), (vec![4, 5, 6, 1, 2, 3], [0, 5, 6, 6]));
-        assert_eq!(seen(&shard, Some(2)), (vec![4, 5, 6, 1, 2, 3], [0, 6, 6, 6]));
-        assert_eq!(seen(&shard, Some(3)), (vec![1, 2, 3, 4, 5, 6], [0, 3, 6, 6]));
-        assert!(shard.1.clone().seen(&shard.0, Some(4)).is_none());
-        let whole = Frame { segments: [1, 2, 3], folds: Vec::new() };
-        assert_eq!((whole.stored(), whole.seen(None), whole.seen(Some(0))), (6, Some((0..6, [0, 1, 3, 6])), None));
+    fn held_out_fold_follows_the_training_folds() {
+        let shard = shard_with_folds(&[&[1, 2], &[3], &[], &[4, 5, 6]], &[7, 8]);
+        assert_eq!(shard.0.stored_rows(), 11);
+        assert_eq!(window_rows(&shard, None), (vec![4, 5, 6, 1, 2, 3, 7, 8], [0, 6, 6, 8]));
+        assert_eq!(window_rows(&shard, Some(0)), (vec![3, 4, 5, 6, 1, 2], [0, 4, 6, 6]));
+        assert_eq!(window_rows(&shard, Some(1)), (vec![4, 5, 6, 1, 2, 3], [0, 5, 6, 6]));
+        assert_eq!(window_rows(&shard, Some(2)), (vec![4, 5, 6, 1, 2, 3], [0, 6, 6, 6]));
+        assert_eq!(window_rows(&shard, Some(3)), (vec![1, 2, 3, 4, 5, 6], [0, 3, 6, 6]));
+        assert!(shard.1.clone().into_fold_window(&shard.0, Some(4)).is_none());
+        let whole = ShardRowLayout { split_rows: [1, 2, 3], folds: Vec::new() };
+        assert_eq!(
+            (whole.stored_rows(), whole.fold_window(None), whole.fold_window(Some(0))),
+            (6, Some((0..6, [0, 1, 3, 6])), None)
+        );
     }
 
     #[test]
-    fn a_part_shares_until_it_is_changed() {
-        let whole: Shared<u32> = (0..5).collect();
-        let mut part = whole.part(1..4);
-        assert_eq!((&part[..], &part.part(1..2)[..]), (&[1, 2, 3][..], &[2][..]));
+    fn shared_slice_is_copy_on_write() {
+        let whole: SharedSlice<u32> = (0..5).collect();
+        let mut part = whole.slice(1..4);
+        assert_eq!((&part[..], &part.slice(1..2)[..]), (&[1, 2, 3][..], &[2][..]));
         part[0] = 9;
         assert_eq!((&part[..], &whole[..]), (&[9, 2, 3][..], &[0, 1, 2, 3, 4][..]));
-        assert_eq!(part, Shared::from(vec![9, 2, 3]));
+        assert_eq!(part, SharedSlice::from(vec![9, 2, 3]));
     }
 }

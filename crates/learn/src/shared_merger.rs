@@ -3,20 +3,20 @@
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::algorithm::{Exchange, LearnError};
-use crate::tree::{Merger, cover, join};
+use crate::algorithm::{LearnError, MergeStrategy};
+use crate::reduction_tree::{ReductionTreeMerger, covering_blocks, merge_optional};
 
 /// The total of a step while its partials arrive. No lock is held during a merge.
 #[derive(Debug)]
 pub struct SharedMerger<T> {
     shards: u32,
-    order: Exchange,
+    order: MergeStrategy,
     state: Mutex<MergeState<T>>,
 }
 
 #[derive(Debug)]
 struct MergeState<T> {
-    tree: Merger<T>,
+    tree: ReductionTreeMerger<T>,
     sum: Option<T>,
     /// The number of shards whose partials are merged completely.
     covered: u32,
@@ -24,8 +24,8 @@ struct MergeState<T> {
 
 impl<T> SharedMerger<T> {
     /// Creates a merger for a step over this many shards.
-    pub fn new(shards: u32, order: Exchange) -> Self {
-        Self { shards, order, state: Mutex::new(MergeState { tree: Merger::new(shards), sum: None, covered: 0 }) }
+    pub fn new(shards: u32, order: MergeStrategy) -> Self {
+        Self { shards, order, state: Mutex::new(MergeState { tree: ReductionTreeMerger::new(shards), sum: None, covered: 0 }) }
     }
 
     /// Adds the partial of a range that no earlier call covered. Integer sums may cover any range; other partials must cover
@@ -37,26 +37,26 @@ impl<T> SharedMerger<T> {
         merge: impl Fn(T, T) -> Result<T, E>,
     ) -> Result<(), E> {
         match self.order {
-            Exchange::Sum => {
-                while let Some(own) = value.take() {
+            MergeStrategy::Sum => {
+                while let Some(partial) = value.take() {
                     let mut state = self.lock();
                     match state.sum.take() {
                         Some(other) => {
                             drop(state);
-                            value = Some(merge(other, own)?);
+                            value = Some(merge(other, partial)?);
                         }
-                        None => state.sum = Some(own),
+                        None => state.sum = Some(partial),
                     }
                 }
             }
-            Exchange::Tree => {
-                let [mut block] = cover(range.clone(), self.shards)[..] else {
+            MergeStrategy::Tree => {
+                let [mut block] = covering_blocks(range.clone(), self.shards)[..] else {
                     return Err(LearnError::Data(format!("shards {range:?} are not a block of the reduction tree")).into());
                 };
                 loop {
-                    let halves = self.lock().tree.meet(block, value);
+                    let halves = self.lock().tree.pair_with_sibling(block, value);
                     let Some((parent, left, right)) = halves else { break };
-                    (block, value) = (parent, join(left, right, &merge)?);
+                    (block, value) = (parent, merge_optional(left, right, &merge)?);
                 }
             }
         }
@@ -66,7 +66,7 @@ impl<T> SharedMerger<T> {
 
     /// Takes the total and resets the merger. Fails unless every shard was inserted.
     pub fn take_total(&self) -> Result<Option<T>, LearnError> {
-        let empty = MergeState { tree: Merger::new(self.shards), sum: None, covered: 0 };
+        let empty = MergeState { tree: ReductionTreeMerger::new(self.shards), sum: None, covered: 0 };
         let MergeState { tree, sum, covered } = std::mem::replace(&mut *self.lock(), empty);
         if covered != self.shards {
             return Err(LearnError::Data(format!("the partials cover {covered} of {} shards", self.shards)));

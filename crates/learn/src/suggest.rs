@@ -2,28 +2,29 @@
 
 /// Returns the known name closest to `name`, if their edit distance is at most a third of the length of `name`. One
 /// edit is always allowed.
-pub fn nearest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let wanted = characters(name);
+pub fn closest_name<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+    let wanted = lowercase_chars(name);
     let limit = (wanted.len() / 3).max(1);
-    let alike = known.into_iter().map(|k| (k, characters(k))).filter(|(_, other)| other.len().abs_diff(wanted.len()) <= limit);
-    let scored = alike.map(|(k, other)| (distance(&wanted, &other), k));
+    let similar_length =
+        known.into_iter().map(|k| (k, lowercase_chars(k))).filter(|(_, other)| other.len().abs_diff(wanted.len()) <= limit);
+    let scored = similar_length.map(|(k, other)| (edit_distance(&wanted, &other), k));
     scored.filter(|(edits, _)| *edits <= limit).min_by_key(|(edits, _)| *edits).map(|(_, k)| k)
 }
 
 /// Returns the ASCII letters and digits of a name in lower case, so that `maxIter`, `max_iter` and `max-iter` compare
 /// equal.
-pub fn folded(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// Returns the characters of a name in lower case.
-fn characters(name: &str) -> Vec<char> {
+fn lowercase_chars(name: &str) -> Vec<char> {
     name.chars().flat_map(char::to_lowercase).collect()
 }
 
 /// Returns the optimal string alignment distance: the number of insertions, deletions, substitutions and adjacent
 /// transpositions between two names.
-fn distance(a: &[char], b: &[char]) -> usize {
+fn edit_distance(a: &[char], b: &[char]) -> usize {
     let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
     for i in 1..=a.len() {
         let mut row = vec![i];
@@ -46,22 +47,22 @@ mod tests {
 
     #[test]
     fn names_are_compared_without_their_punctuation() {
-        assert_eq!(folded("maxIter"), folded("max_iter"));
-        assert_ne!(folded("maxIter"), folded("max_iters"));
+        assert_eq!(normalize_name("maxIter"), normalize_name("max_iter"));
+        assert_ne!(normalize_name("maxIter"), normalize_name("max_iters"));
     }
 
     fn check(name: &str, known: &[&str], expected: Option<&str>) {
-        assert_eq!(nearest(name, known.iter().copied()), expected, "{name}");
+        assert_eq!(closest_name(name, known.iter().copied()), expected, "{name}");
     }
 
     #[test]
     fn a_swap_is_one_edit() {
-        let edits = |a: &str, b: &str| distance(&characters(a), &characters(b));
+        let edits = |a: &str, b: &str| edit_distance(&lowercase_chars(a), &lowercase_chars(b));
         assert_eq!((edits("tain", "train"), edits("trian", "train"), edits("", "abc"), edits("ab", "ab")), (1, 1, 3, 0));
     }
 
     #[test]
-    fn near_names_are_meant_and_far_ones_are_not() {
+    fn only_close_names_are_suggested() {
         check("colums", &["checks", "columns"], Some("columns"));
         check("banana", &["checks", "columns"], None);
         check("Max_Iteration", &["max_iterations", "tolerance"], Some("max_iterations"));
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn of_equally_near_names_the_first_is_meant() {
+    fn the_first_of_equally_close_names_is_suggested() {
         check("cat", &["bat", "hat"], Some("bat"));
     }
 }

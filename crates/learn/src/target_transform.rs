@@ -9,11 +9,11 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
+use crate::kernels::SimdLevel;
 use crate::math;
-use crate::model::{Kind, Model, Score, Task};
-use crate::shard::{EncodedShard, Schema};
-use crate::trees::importance::Importance;
+use crate::model::{Model, ModelKind, ModelScorer, PredictionTask};
+use crate::shard::{EncodedSchema, EncodedShard};
+use crate::trees::importance::FeatureImportance;
 
 /// A function that is applied to the target before training.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,9 +97,9 @@ impl Model {
     }
 }
 
-struct InvertedScore(Box<dyn Score>, TargetTransform);
+struct InvertedScore(Box<dyn ModelScorer>, TargetTransform);
 
-impl Score for InvertedScore {
+impl ModelScorer for InvertedScore {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         self.0.margins(shard, rows)
     }
@@ -110,27 +110,27 @@ impl Score for InvertedScore {
     }
 }
 
-impl Kind for TransformedModel {
-    fn task(&self) -> Task {
-        Task::Regression
+impl ModelKind for TransformedModel {
+    fn task(&self) -> PredictionTask {
+        PredictionTask::Regression
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
-        if self.model.task() != Task::Regression {
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
+        if self.model.task() != PredictionTask::Regression {
             return Err(LearnError::Data("the model is corrupt: only a regression model can have a target transform".into()));
         }
         self.model.check(schema)
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
-        Box::new(InvertedScore(self.model.kind().open(level, schema), self.transform))
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        Box::new(InvertedScore(self.model.kind().create_scorer(level, schema), self.transform))
     }
 
-    fn raw_coefficients(&self, schema: &Schema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
+    fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
         self.model.kind().raw_coefficients(schema)
     }
 
-    fn importances(&self, schema: &Schema) -> Option<BTreeMap<String, Importance>> {
+    fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
         self.model.kind().importances(schema)
     }
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The type of prediction that a model makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Task {
+pub enum PredictionTask {
     /// A number: the predicted mean.
     Regression,
     /// The probability of the positive class.
@@ -22,13 +22,13 @@ pub enum Task {
 
 /// The description of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Facts {
+pub struct TaskInfo {
     /// The task.
-    pub task: Task,
+    pub task: PredictionTask,
     /// Name in job files and results.
     pub name: &'static str,
     /// Whether training needs a target.
-    pub learns_target: bool,
+    pub is_supervised: bool,
     /// A description of the target column, for documentation.
     pub target: &'static str,
     /// A description of the prediction columns, for documentation.
@@ -37,25 +37,25 @@ pub struct Facts {
 
 /// All tasks.
 #[rustfmt::skip]
-pub const TASKS: &[Facts] = &[
-    Facts { task: Task::Regression, name: "regression", learns_target: true, target: "numbers", predictions: "`prediction`" },
-    Facts { task: Task::Binary, name: "binary", learns_target: true, target: "two classes", predictions: "`prediction`, and `probability` of the positive class" },
-    Facts { task: Task::Multiclass, name: "multiclass", learns_target: true, target: "2 to 1,000 classes", predictions: "`prediction`, and `probability_CLASS` for each class" },
-    Facts { task: Task::Ranking, name: "ranking", learns_target: true, target: "relevance grades within each query group", predictions: "`prediction`, a score by which rows are ranked within a query group, highest first" },
-    Facts { task: Task::Anomaly, name: "anomaly", learns_target: false, target: "none, or a binary label used only for evaluation", predictions: "`prediction`, an anomaly score (higher is more anomalous)" },
-    Facts { task: Task::Cluster, name: "cluster", learns_target: false, target: "none", predictions: "`cluster` (0 is the largest), and `distance` to the cluster center" },
+pub const TASKS: &[TaskInfo] = &[
+    TaskInfo { task: PredictionTask::Regression, name: "regression", is_supervised: true, target: "numbers", predictions: "`prediction`" },
+    TaskInfo { task: PredictionTask::Binary, name: "binary", is_supervised: true, target: "two classes", predictions: "`prediction`, and `probability` of the positive class" },
+    TaskInfo { task: PredictionTask::Multiclass, name: "multiclass", is_supervised: true, target: "2 to 1,000 classes", predictions: "`prediction`, and `probability_CLASS` for each class" },
+    TaskInfo { task: PredictionTask::Ranking, name: "ranking", is_supervised: true, target: "relevance grades within each query group", predictions: "`prediction`, a score by which rows are ranked within a query group, highest first" },
+    TaskInfo { task: PredictionTask::Anomaly, name: "anomaly", is_supervised: false, target: "none, or a binary label used only for evaluation", predictions: "`prediction`, an anomaly score (higher is more anomalous)" },
+    TaskInfo { task: PredictionTask::Cluster, name: "cluster", is_supervised: false, target: "none", predictions: "`cluster` (0 is the largest), and `distance` to the cluster center" },
 ];
 
-impl Task {
+impl PredictionTask {
     /// Returns the description of the task.
-    pub fn facts(self) -> &'static Facts {
+    pub fn info(self) -> &'static TaskInfo {
         let found = TASKS.iter().find(|facts| facts.task == self);
         found.unwrap_or_else(|| unreachable!("every task has a row in TASKS"))
     }
 
     /// Returns the name that job files and results use.
     pub fn name(self) -> &'static str {
-        self.facts().name
+        self.info().name
     }
 }
 
@@ -64,8 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_task_has_a_row_that_is_called_as_it_is_stored() {
-        for task in [Task::Regression, Task::Binary, Task::Multiclass, Task::Ranking, Task::Anomaly, Task::Cluster] {
+    fn task_names_match_their_serialized_form() {
+        for task in [
+            PredictionTask::Regression,
+            PredictionTask::Binary,
+            PredictionTask::Multiclass,
+            PredictionTask::Ranking,
+            PredictionTask::Anomaly,
+            PredictionTask::Cluster,
+        ] {
             assert_eq!(serde_json::json!(task), task.name());
         }
     }

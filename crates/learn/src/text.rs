@@ -11,12 +11,12 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use unicode_segmentation::UnicodeSegmentation;
 
 /// The maximum number of words in an n-gram.
-pub const LONGEST: u32 = 10;
+pub const MAX_NGRAM_WORDS: u32 = 10;
 
 /// The settings that determine how terms are extracted from a document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Analysis {
+pub struct AnalyzerConfig {
     /// If true, the document is converted to lower case first.
     pub lowercase: bool,
     /// A regular expression that matches a word. If it has capture groups, the first group is the word. If absent,
@@ -34,7 +34,7 @@ pub struct Analysis {
     pub normalize: bool,
 }
 
-impl Default for Analysis {
+impl Default for AnalyzerConfig {
     fn default() -> Self {
         Self { lowercase: true, pattern: None, stop_words: Vec::new(), ngrams: (1, 1), normalize: true }
     }
@@ -51,7 +51,7 @@ pub fn to_nfc(text: &str) -> Cow<'_, str> {
 
 /// A tokenizer, compiled from an [`AnalyzerConfig`].
 #[derive(Debug, Clone)]
-pub struct Analyzer {
+pub struct TextAnalyzer {
     lowercase: bool,
     normalize: bool,
     pattern: Option<Regex>,
@@ -59,16 +59,18 @@ pub struct Analyzer {
     ngrams: (usize, usize),
 }
 
-impl Analyzer {
+impl TextAnalyzer {
     /// Compiles the settings into an analyzer.
     ///
     /// # Errors
     /// Returns an error if the pattern is not a valid regular expression or the n-gram range is invalid.
-    pub fn new(analysis: &Analysis) -> Result<Self, String> {
+    pub fn new(analysis: &AnalyzerConfig) -> Result<Self, String> {
         let pattern = analysis.pattern.as_deref().map(Regex::new).transpose();
-        let (least, most) = analysis.ngrams;
-        if least == 0 || least > most || most > LONGEST {
-            return Err(format!("invalid n-gram range {least} to {most}: expected an ascending range within 1 to {LONGEST}"));
+        let (min_words, max_words) = analysis.ngrams;
+        if min_words == 0 || min_words > max_words || max_words > MAX_NGRAM_WORDS {
+            return Err(format!(
+                "invalid n-gram range {min_words} to {max_words}: expected an ascending range within 1 to {MAX_NGRAM_WORDS}"
+            ));
         }
         let stop_word = |word: &String| if analysis.normalize { to_nfc(word).into_owned() } else { word.clone() };
         Ok(Self {
@@ -76,12 +78,12 @@ impl Analyzer {
             normalize: analysis.normalize,
             pattern: pattern.map_err(|e| e.to_string())?,
             stop_words: analysis.stop_words.iter().map(stop_word).collect(),
-            ngrams: (least as usize, most as usize),
+            ngrams: (min_words as usize, max_words as usize),
         })
     }
 
     /// Calls `each` for every term of a document, shorter n-grams first.
-    pub fn terms(&self, text: &str, mut each: impl FnMut(&str)) {
+    pub fn for_each_term(&self, text: &str, mut each: impl FnMut(&str)) {
         let lowered;
         let text = if self.lowercase && text.bytes().any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii()) {
             lowered = text.to_lowercase();
@@ -151,52 +153,52 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn terms(analysis: &Analysis, text: &str) -> Vec<String> {
+    fn terms(analysis: &AnalyzerConfig, text: &str) -> Vec<String> {
         let mut out = Vec::new();
-        Analyzer::new(analysis).unwrap().terms(text, |term| out.push(term.to_owned()));
+        TextAnalyzer::new(analysis).unwrap().for_each_term(text, |term| out.push(term.to_owned()));
         out
     }
 
     #[test]
-    fn words_are_those_of_unicode() {
-        let found = terms(&Analysis::default(), "Don't panic: Größe 3,14 — naïve café, 東京 e-mail!");
+    fn default_tokenizer_uses_unicode_word_boundaries() {
+        let found = terms(&AnalyzerConfig::default(), "Don't panic: Größe 3,14 — naïve café, 東京 e-mail!");
         assert_eq!(found, ["don't", "panic", "größe", "3,14", "naïve", "café", "東", "京", "e", "mail"]);
-        assert!(terms(&Analysis::default(), " … !").is_empty());
+        assert!(terms(&AnalyzerConfig::default(), " … !").is_empty());
     }
 
     #[test]
-    fn only_new_analyses_normalize() {
+    fn only_new_configs_apply_unicode_normalization() {
         let text = "CAFE\u{301} caf\u{e9}";
-        assert_eq!(terms(&Analysis::default(), text), ["caf\u{e9}", "caf\u{e9}"]);
+        assert_eq!(terms(&AnalyzerConfig::default(), text), ["caf\u{e9}", "caf\u{e9}"]);
         let document = r#"{"lowercase":true,"ngrams":[1,1]}"#;
-        let stored: Analysis = serde_json::from_str(document).unwrap();
+        let stored: AnalyzerConfig = serde_json::from_str(document).unwrap();
         assert_eq!(terms(&stored, text), ["cafe\u{301}", "caf\u{e9}"]);
         assert_eq!(serde_json::to_string(&stored).unwrap(), document);
     }
 
     #[test]
-    fn patterns_stop_words_and_runs() {
-        let analysis = Analysis { pattern: Some(r"(?u)\b\w\w+\b".into()), ..Analysis::default() };
+    fn patterns_stop_words_and_ngrams() {
+        let analysis = AnalyzerConfig { pattern: Some(r"(?u)\b\w\w+\b".into()), ..AnalyzerConfig::default() };
         // Python: sklearn CountVectorizer().build_analyzer()("A man's best friend is a DOG")
         assert_eq!(terms(&analysis, "A man's best friend is a DOG"), ["man", "best", "friend", "is", "dog"]);
-        let analysis = Analysis { stop_words: vec!["is".into()], ngrams: (1, 2), ..analysis };
+        let analysis = AnalyzerConfig { stop_words: vec!["is".into()], ngrams: (1, 2), ..analysis };
         let expected = ["man", "best", "friend", "dog", "man best", "best friend", "friend dog"];
         assert_eq!(terms(&analysis, "A man's best friend is a DOG"), expected);
-        let group = Analysis { pattern: Some(r"#(\w+)".into()), lowercase: false, ..Analysis::default() };
+        let group = AnalyzerConfig { pattern: Some(r"#(\w+)".into()), lowercase: false, ..AnalyzerConfig::default() };
         assert_eq!(terms(&group, "so #Good and #cheap"), ["Good", "cheap"]);
-        assert!(Analyzer::new(&Analysis { pattern: Some("(".into()), ..Analysis::default() }).is_err());
-        assert!(Analyzer::new(&Analysis { ngrams: (2, 1), ..Analysis::default() }).is_err());
+        assert!(TextAnalyzer::new(&AnalyzerConfig { pattern: Some("(".into()), ..AnalyzerConfig::default() }).is_err());
+        assert!(TextAnalyzer::new(&AnalyzerConfig { ngrams: (2, 1), ..AnalyzerConfig::default() }).is_err());
     }
 
     #[test]
-    fn ascii_has_the_words_of_unicode() {
+    fn ascii_fast_path_matches_unicode_word_boundaries() {
         let check = |text: String| assert_eq!(ascii_words(&text), text.unicode_words().collect::<Vec<_>>(), "{text:?}");
-        let signs = ['a', '7', '_', '.', '\'', ':', ',', ';', ' ', '\n'];
+        let alphabet = ['a', '7', '_', '.', '\'', ':', ',', ';', ' ', '\n'];
         for number in 0..100_000_usize {
-            check([1_usize, 10, 100, 1_000, 10_000].into_iter().map(|place| signs[number / place % 10]).collect());
+            check([1_usize, 10, 100, 1_000, 10_000].into_iter().map(|place| alphabet[number / place % 10]).collect());
         }
-        for sign in (0..128_u8).map(char::from) {
-            check(format!("{sign}a{sign}B{sign}1{sign}2{sign}c {sign}"));
+        for character in (0..128_u8).map(char::from) {
+            check(format!("{character}a{character}B{character}1{character}2{character}c {character}"));
         }
     }
 }

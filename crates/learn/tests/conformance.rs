@@ -14,35 +14,40 @@
 
 mod cases;
 mod cluster;
+mod integer_program;
 mod rows;
-mod sums;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::Exchange;
-use sheaf_learn::kernels::Level;
-use sheaf_learn::model::Task;
+use sheaf_learn::algorithm::MergeStrategy;
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_learn::model::PredictionTask;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard};
+use sheaf_learn::shard::{EncodedColumn, EncodedShard};
 
-use cases::{Case, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
-use cluster::{Trouble, go_on, record, run_cluster};
+use cases::{ConformanceCase, each_case, each_spec, is_linear, schema, shards, shards_of, statistics, task_of};
+use cluster::{FaultInjection, record, resume_from, run_cluster};
 
-fn check(case: &Case, size: usize, trouble: &Trouble, what: &str) {
+fn assert_same_result(case: &ConformanceCase, size: usize, faults: &FaultInjection, what: &str) {
     let shards = case.shards(size);
     let want = run(case.build().as_ref(), &shards).unwrap().to_string();
-    assert_eq!(run_cluster(case, &shards, trouble), want, "{case} {what}, shards of {size}");
+    assert_eq!(run_cluster(case, &shards, faults), want, "{case} {what}, shards of {size}");
 }
 
 #[test]
 fn any_grouping_and_order_gives_the_same_bytes() {
     each_case(|spec| {
         for (size, groupings) in [(64, [vec![17], vec![5, 6, 31], vec![1, 2, 3, 40]]), (1_536, [vec![1], vec![2], vec![1, 2]])] {
-            check(spec, size, &Trouble::default(), "a second run");
+            assert_same_result(spec, size, &FaultInjection::default(), "a second run");
             for (i, cuts) in groupings.into_iter().enumerate() {
                 let shuffle = 7 + i as u64;
-                check(spec, size, &Trouble { cuts: cuts.clone(), shuffle, ..Default::default() }, "grouped");
-                if spec.build().exchange() == Exchange::Sum {
-                    check(spec, size, &Trouble { cuts, shuffle, merge: true, ..Default::default() }, "merged");
+                assert_same_result(spec, size, &FaultInjection { cuts: cuts.clone(), shuffle, ..Default::default() }, "grouped");
+                if spec.build().merge_strategy() == MergeStrategy::Sum {
+                    assert_same_result(
+                        spec,
+                        size,
+                        &FaultInjection { cuts, shuffle, merge: true, ..Default::default() },
+                        "merged",
+                    );
                 }
             }
         }
@@ -53,7 +58,7 @@ fn any_grouping_and_order_gives_the_same_bytes() {
 fn reduce_scatter_gives_the_same_bytes() {
     each_case(|case| {
         let (program, shards) = (case.build(), case.shards(200));
-        if program.exchanger().is_none() {
+        if program.as_reduce_scatter().is_none() {
             return;
         }
         let expected = run(program.as_ref(), &shards).unwrap().to_string();
@@ -66,7 +71,7 @@ fn reduce_scatter_gives_the_same_bytes() {
 }
 
 #[test]
-fn statistics_in_one_pass_are_those_of_each_alone() {
+fn statistics_in_a_shared_scan_match_separate_runs() {
     let [both, moments, quantiles] = statistics();
     let mut shards = shards_of(&both, 700);
     let all = run(both.build().unwrap().as_ref(), &shards).unwrap();
@@ -77,37 +82,47 @@ fn statistics_in_one_pass_are_those_of_each_alone() {
 }
 
 #[test]
-fn every_level_and_a_mixture_of_them_gives_the_same_bytes() {
+fn every_instruction_set_and_a_mixture_give_the_same_bytes() {
     each_case(|spec| {
         for size in [64, 1_536] {
-            for level in Level::available() {
-                check(spec, size, &Trouble { levels: vec![level], ..Default::default() }, level.name());
+            for level in SimdLevel::available() {
+                assert_same_result(spec, size, &FaultInjection { levels: vec![level], ..Default::default() }, level.name());
             }
-            check(spec, size, &Trouble { cuts: vec![1, 2], levels: Level::available(), ..Default::default() }, "mixed");
+            assert_same_result(
+                spec,
+                size,
+                &FaultInjection { cuts: vec![1, 2], levels: SimdLevel::available(), ..Default::default() },
+                "mixed",
+            );
         }
     });
 }
 
 #[test]
-fn asking_twice_losing_caches_and_restarting_changes_nothing() {
+fn recomputing_losing_caches_and_restarting_change_nothing() {
     each_case(|spec| {
-        check(spec, 64, &Trouble { twice: true, forget: true, restart: true, ..Default::default() }, "disturbed");
+        assert_same_result(
+            spec,
+            64,
+            &FaultInjection { recompute: true, drop_caches: true, restart: true, ..Default::default() },
+            "disturbed",
+        );
     });
 }
 
 #[test]
 fn spilling_the_state_of_shards_changes_nothing() {
-    each_case(|spec| check(spec, 64, &Trouble { spill: true, ..Default::default() }, "spilled"));
+    each_case(|spec| assert_same_result(spec, 64, &FaultInjection { spill: true, ..Default::default() }, "spilled"));
 }
 
 #[test]
-fn going_on_from_any_state_ends_in_the_same_bytes() {
+fn resuming_from_any_checkpoint_gives_the_same_bytes() {
     each_case(|case| {
         let shards = case.shards(64);
         let mut recorded = record(case, &shards);
         let mut locals = std::mem::take(&mut recorded.locals);
         for (step, state) in recorded.states.iter().enumerate() {
-            let (result, newer) = go_on(case, &shards, state, &recorded, locals);
+            let (result, newer) = resume_from(case, &shards, state, &recorded, locals);
             assert_eq!(result, recorded.result, "{case} from step {step}");
             locals = newer;
         }
@@ -115,11 +130,11 @@ fn going_on_from_any_state_ends_in_the_same_bytes() {
 }
 
 #[test]
-fn a_step_lacks_no_chapter() {
-    let program = sums::program();
-    let message = program.message(&program.start().unwrap()).unwrap();
-    let error = program.open(&program.chapters(), 1, &message).err().unwrap().to_string();
-    assert_eq!(error, "a step needs 1 chapters, 0 are there");
+fn opening_a_step_with_a_missing_broadcast_variable_fails() {
+    let program = integer_program::program();
+    let message = program.step_input(&program.start().unwrap()).unwrap();
+    let error = program.open_step(&program.new_broadcast_variables(), 1, &message).err().unwrap().to_string();
+    assert_eq!(error, "the step needs 1 broadcast variables, but only 0 have been received");
 }
 
 #[test]
@@ -156,9 +171,9 @@ fn a_constant_column_gets_zero_and_a_warning() {
 }
 
 /// Asserts that training fails with all `expected` fragments in its message after `corrupt` has modified each shard.
-fn refused(spec: &ProgramSpec, spoil: impl Fn(&mut EncodedShard), expected: &[&str]) {
+fn assert_rejected(spec: &ProgramSpec, corrupt: impl Fn(&mut EncodedShard), expected: &[&str]) {
     let mut shards = shards_of(spec, 64);
-    shards.iter_mut().for_each(spoil);
+    shards.iter_mut().for_each(corrupt);
     let program = spec.build().unwrap();
     let error = run(program.as_ref(), &shards).expect_err("bad data").to_string();
     assert!(expected.iter().all(|e| error.contains(e)), "{}: {error}", spec.name);
@@ -170,26 +185,30 @@ fn bad_data_is_a_clear_error() {
         |_| true,
         |spec| {
             let nan = |s: &mut EncodedShard| {
-                if let (Column::F32(x), true) = (&mut s.columns[1], s.index == 2) {
+                if let (EncodedColumn::F32(x), true) = (&mut s.columns[1], s.index == 2) {
                     x[..3].fill(f32::NAN);
                 }
             };
-            let takes_missing = sheaf_learn::registry::learner(&spec.name).unwrap().takes_missing;
+            let takes_missing = sheaf_learn::registry::learner(&spec.name).unwrap().accepts_missing;
             if !takes_missing {
-                refused(spec, nan, &["feature `b` has 3 missing or infinite values", "add an impute step"]);
+                assert_rejected(spec, nan, &["feature `b` has 3 missing or infinite values", "add an impute step"]);
             }
             let infinite = |s: &mut EncodedShard| {
-                if let (Column::F64(x), true) = (&mut s.columns[4], s.index == 40) {
+                if let (EncodedColumn::F64(x), true) = (&mut s.columns[4], s.index == 40) {
                     x[0] = f64::INFINITY;
                 }
             };
             if !takes_missing {
-                refused(spec, infinite, &["feature `e` has 1 missing"]);
+                assert_rejected(spec, infinite, &["feature `e` has 1 missing"]);
             }
-            refused(spec, |s| s.bounds = [0, 0, 0, s.rows], &["no training rows"]);
-            refused(spec, |s| s.columns[0] = Column::bytes_of(vec![None; s.rows]), &["column `a`", "one_hot"]);
+            assert_rejected(spec, |s| s.bounds = [0, 0, 0, s.rows], &["no training rows"]);
+            assert_rejected(
+                spec,
+                |s| s.columns[0] = EncodedColumn::from_byte_values(vec![None; s.rows]),
+                &["column `a`", "one_hot"],
+            );
             let columns = format!("3 feature columns, the schema has {}", spec.schema.features.len());
-            refused(spec, |s| s.columns.truncate(3), &[&columns]);
+            assert_rejected(spec, |s| s.columns.truncate(3), &[&columns]);
             if spec.name == "isolation_forest" {
                 // Isolation forests ignore the target, weight and offset.
                 return;
@@ -198,8 +217,8 @@ fn bad_data_is_a_clear_error() {
                 // Corrupt the first row of the shard, if it is a training row.
                 s.weight.iter_mut().flat_map(|w| w.iter_mut()).take(s.bounds[1].min(1)).for_each(|w| *w = -1.0);
             };
-            refused(spec, weight, &["missing, infinite or negative weight"]);
-            refused(spec, |s| s.weight = Some(vec![0.0; s.rows].into()), &["the weights of all", "are 0"]);
+            assert_rejected(spec, weight, &["missing, infinite or negative weight"]);
+            assert_rejected(spec, |s| s.weight = Some(vec![0.0; s.rows].into()), &["the weights of all", "are 0"]);
             if spec.name == "kmeans" {
                 // k-means ignores the target and the offset.
                 return;
@@ -207,44 +226,52 @@ fn bad_data_is_a_clear_error() {
             let target = |s: &mut EncodedShard| {
                 s.target.iter_mut().flat_map(|y| y.iter_mut()).take(usize::from(s.index < 2)).for_each(|y| *y = f64::NAN)
             };
-            refused(spec, target, &["2 of ", "no finite target"]);
+            assert_rejected(spec, target, &["2 of ", "no finite target"]);
             let task = task_of(&spec.name, &spec.params);
-            let offset = if task == Some(Task::Multiclass) { "leave out `columns.offset`" } else { "no finite offset" };
-            refused(spec, |s| s.offset = Some(vec![f64::NAN; s.rows].into()), &[offset]);
-            refused(spec, |s| s.target = None, &["there is no target"]);
-            if task == Some(Task::Multiclass) {
-                refused(spec, |s| s.target = Some(vec![1.0; s.rows].into()), &["the target `maybe`", "two classes at least"]);
-                for odd in [3.0, 0.5, -1.0] {
+            let offset = if task == Some(PredictionTask::Multiclass) { "leave out `columns.offset`" } else { "no finite offset" };
+            assert_rejected(spec, |s| s.offset = Some(vec![f64::NAN; s.rows].into()), &[offset]);
+            assert_rejected(spec, |s| s.target = None, &["there is no target"]);
+            if task == Some(PredictionTask::Multiclass) {
+                assert_rejected(
+                    spec,
+                    |s| s.target = Some(vec![1.0; s.rows].into()),
+                    &["the target `maybe`", "at least two classes"],
+                );
+                for invalid in [3.0, 0.5, -1.0] {
                     let expected = ["have a target that is none of the classes"];
-                    refused(spec, |s| s.target = Some(vec![odd; s.rows].into()), &expected);
+                    assert_rejected(spec, |s| s.target = Some(vec![invalid; s.rows].into()), &expected);
                 }
             }
-            if task == Some(Task::Binary) {
-                refused(spec, |s| s.target = Some(vec![1.0; s.rows].into()), &["have the target `yes`", "needs both classes"]);
-                refused(spec, |s| s.target = Some(vec![2.0; s.rows].into()), &["target other than 0 and 1"]);
+            if task == Some(PredictionTask::Binary) {
+                assert_rejected(
+                    spec,
+                    |s| s.target = Some(vec![1.0; s.rows].into()),
+                    &["have the target `yes`", "needs both classes"],
+                );
+                assert_rejected(spec, |s| s.target = Some(vec![2.0; s.rows].into()), &["target other than 0 and 1"]);
             }
         },
     );
 }
 
 #[test]
-fn rows_that_do_not_train_change_nothing() {
+fn held_out_rows_do_not_affect_training() {
     each_spec(is_linear, |spec| {
         let clean = shards_of(spec, 64);
-        let mut spoilt = clean.clone();
-        for shard in &mut spoilt {
+        let mut corrupted = clean.clone();
+        for shard in &mut corrupted {
             let first = shard.bounds[1];
             shard.target.as_mut().unwrap()[first..].fill(f64::NAN);
             for column in &mut shard.columns {
                 match column {
-                    Column::F32(x) => x[first..].fill(f32::NAN),
-                    Column::F64(x) => x[first..].fill(1e300),
-                    Column::Code(x) => x[first..].fill(3),
+                    EncodedColumn::F32(x) => x[first..].fill(f32::NAN),
+                    EncodedColumn::F64(x) => x[first..].fill(1e300),
+                    EncodedColumn::Code(x) => x[first..].fill(3),
                     _ => {}
                 }
             }
         }
         let program = spec.build().unwrap();
-        assert_eq!(run(program.as_ref(), &clean).unwrap(), run(program.as_ref(), &spoilt).unwrap());
+        assert_eq!(run(program.as_ref(), &clean).unwrap(), run(program.as_ref(), &corrupted).unwrap());
     });
 }

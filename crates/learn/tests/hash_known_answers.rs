@@ -4,10 +4,12 @@
 //! published Philox vectors of Random123. The byte layouts were written out separately in Python, so a changed tag or
 //! length prefix fails here.
 
-use sheaf_learn::hash::{FileRows, RandomSplit, ValueHasher, content_row_id, physical_row_id, salted, segment_of, uniform};
-use sheaf_learn::murmur3::{feature_slot, murmur3_32};
-use sheaf_learn::philox::{Stream, philox4x32_10};
-use sheaf_learn::shard::Segment;
+use sheaf_learn::hash::{
+    FileRowIds, RandomSplit, ValueHasher, content_row_id, physical_row_id, salted_bits, segment_of, uniform,
+};
+use sheaf_learn::murmur3::{feature_bucket, murmur3_32};
+use sheaf_learn::philox::{RandomStream, philox4x32_10};
+use sheaf_learn::shard::DataSplit;
 
 fn hash(write: impl Fn(&mut ValueHasher)) -> u128 {
     let mut hasher = ValueHasher::new();
@@ -16,7 +18,7 @@ fn hash(write: impl Fn(&mut ValueHasher)) -> u128 {
 }
 
 #[test]
-fn typed_values() {
+fn typed_values_have_known_hashes() {
     assert_eq!(hash(|_| {}), 0x99aa06d3014798d86001c324468d497f);
     assert_eq!(hash(|h| h.null()), 0xa6cd5e9392000f6ac44bdff4074eecdb);
     assert_eq!(hash(|h| h.i64(-5)), 0xfc2c64943fc1cd7c709873f6bed7e377);
@@ -33,7 +35,7 @@ fn typed_values() {
 }
 
 #[test]
-fn canonical_values_meet() {
+fn only_equivalent_values_hash_equally() {
     assert_eq!(hash(|h| h.f64(-0.0)), hash(|h| h.f64(0.0)));
     assert_eq!(hash(|h| h.u64(5)), hash(|h| h.i64(5)));
     assert_ne!(hash(|h| h.i64(5)), hash(|h| h.f64(5.0)));
@@ -46,7 +48,7 @@ fn canonical_values_meet() {
 }
 
 #[test]
-fn row_ids() {
+fn row_ids_have_known_values() {
     let content = hash(|h| {
         h.i64(42);
         h.bytes("grün".as_bytes());
@@ -58,13 +60,13 @@ fn row_ids() {
     assert_eq!(content_row_id(content, 3), 0x9fa21d7691599e784f7b7a0d4d78c6eb);
     let physical = 0xccd5f8fefb5e8e4d62044f9cb6a85ecd;
     assert_eq!(physical_row_id("transactions", "part-0.parquet", 7), physical);
-    let mut rows = FileRows::new("transactions", "part-0.parquet");
+    let mut rows = FileRowIds::new("transactions", "part-0.parquet");
     assert_ne!(rows.row_id(1_000_000), physical);
     assert_eq!(rows.row_id(7), physical);
-    assert_eq!(salted(content, "split", 7), 0x348c4a9d43d98553);
-    assert_eq!(salted(content, "sample", 7), 0xf15770e5345b4f95);
-    assert_eq!(salted(1, "split", 0), 0xb992879a98ce1160);
-    assert_eq!(Stream::new(7, "batch order", 3, 9).bits(5), 0xf2119ab1b8a7bef3);
+    assert_eq!(salted_bits(content, "split", 7), 0x348c4a9d43d98553);
+    assert_eq!(salted_bits(content, "sample", 7), 0xf15770e5345b4f95);
+    assert_eq!(salted_bits(1, "split", 0), 0xb992879a98ce1160);
+    assert_eq!(RandomStream::new(7, "batch order", 3, 9).bits(5), 0xf2119ab1b8a7bef3);
 }
 
 #[test]
@@ -81,7 +83,7 @@ fn finish_empties_the_hasher() {
 }
 
 #[test]
-fn philox_as_random123() {
+fn philox_matches_random123() {
     assert_eq!(philox4x32_10([0; 4], [0; 2]), [0x6627e8d5, 0xe169c58d, 0xbc57ac4c, 0x9b00dbd8]);
     assert_eq!(philox4x32_10([u32::MAX; 4], [u32::MAX; 2]), [0x408f276d, 0x41c83b0e, 0xa20bc7c6, 0x6d5451fd]);
     assert_eq!(
@@ -91,7 +93,7 @@ fn philox_as_random123() {
 }
 
 #[test]
-fn murmur_as_mmh3() {
+fn murmur3_matches_mmh3() {
     let expected: [(&str, u32, u32); 8] = [
         ("", 0, 142593372),
         ("a", 1009084850, 3001393763),
@@ -109,17 +111,17 @@ fn murmur_as_mmh3() {
 }
 
 #[test]
-fn slots_as_scikit_learn() {
-    assert_eq!(feature_slot(b"category=grocery", 1000), (500, -1.0));
-    assert_eq!(feature_slot(b"category=travel", 1000), (784, 1.0));
-    assert_eq!(feature_slot(b"merchant=17", 1000), (468, -1.0));
-    assert_eq!(feature_slot(b"", 1000), (0, 1.0));
+fn feature_hashing_matches_scikit_learn() {
+    assert_eq!(feature_bucket(b"category=grocery", 1000), (500, -1.0));
+    assert_eq!(feature_bucket(b"category=travel", 1000), (784, 1.0));
+    assert_eq!(feature_bucket(b"merchant=17", 1000), (468, -1.0));
+    assert_eq!(feature_bucket(b"", 1000), (0, 1.0));
     // This name hashes to `i32::MIN`, whose absolute value does not fit in an `i32`.
     let smallest = b"k=1687656027";
     assert_eq!(murmur3_32(smallest, 0), 1 << 31);
-    assert_eq!(feature_slot(smallest, 1000), (648, -1.0));
-    assert_eq!(feature_slot(smallest, 1 << 20), (0, -1.0));
-    assert_eq!(feature_slot(smallest, 7), (2, -1.0));
+    assert_eq!(feature_bucket(smallest, 1000), (648, -1.0));
+    assert_eq!(feature_bucket(smallest, 1 << 20), (0, -1.0));
+    assert_eq!(feature_bucket(smallest, 7), (2, -1.0));
 }
 
 #[test]
@@ -137,16 +139,16 @@ fn random_split_keeps_its_fractions() {
         counts[split.segment(physical_row_id("t", "f", row)) as usize] += 1;
     }
     // Five standard deviations of a binomial count.
-    assert!(counts[Segment::Test as usize].abs_diff(20_000) < 633, "{counts:?}");
-    assert!(counts[Segment::Validation as usize].abs_diff(10_000) < 475, "{counts:?}");
+    assert!(counts[DataSplit::Test as usize].abs_diff(20_000) < 633, "{counts:?}");
+    assert!(counts[DataSplit::Validation as usize].abs_diff(10_000) < 475, "{counts:?}");
 }
 
 #[test]
 fn random_split_keeps_test_rows_when_validation_changes() {
     for row in 0..1000u128 {
         let (narrow, wide) = (segment_of(row, 3, 0.2, 0.0), segment_of(row, 3, 0.2, 0.5));
-        assert_eq!(narrow == Segment::Test, wide == Segment::Test);
-        assert_eq!(segment_of(row, 3, 0.0, 0.0), Segment::Train);
-        assert_eq!(segment_of(row, 3, 1.0, 0.0), Segment::Test);
+        assert_eq!(narrow == DataSplit::Test, wide == DataSplit::Test);
+        assert_eq!(segment_of(row, 3, 0.0, 0.0), DataSplit::Train);
+        assert_eq!(segment_of(row, 3, 1.0, 0.0), DataSplit::Test);
     }
 }

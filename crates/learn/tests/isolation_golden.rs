@@ -5,11 +5,11 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, Lcg};
+use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const ROWS: usize = 4_000;
 const FEATURES: usize = 6;
@@ -18,13 +18,13 @@ const SHARD: usize = 640;
 
 /// Generates exactly the rows of the reference script. Returns the columns and the anomaly flags.
 fn data() -> (Vec<Vec<f32>>, Vec<bool>) {
-    let mut random = Lcg(77);
-    let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
+    let mut random = MmixRng(77);
+    let mut uniform = || f64::from(random.next()) / 4_294_967_296.0;
     let (mut columns, mut anomalies) = (vec![Vec::new(); FEATURES], Vec::new());
     for _ in 0..ROWS {
-        let kind = draw();
+        let kind = uniform();
         for (j, column) in columns.iter_mut().enumerate() {
-            let bell = draw() + draw() + draw() - 1.5;
+            let bell = uniform() + uniform() + uniform() - 1.5;
             let x = match kind {
                 k if k < 0.02 => bell * 3.0 + 0.5,
                 k if k < 0.4 => bell * 0.5 + 0.2 * j as f64,
@@ -37,18 +37,18 @@ fn data() -> (Vec<Vec<f32>>, Vec<bool>) {
     (columns, anomalies)
 }
 
-fn schema(categories: &[&str]) -> Schema {
+fn schema(categories: &[&str]) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    let numeric = (0..FEATURES).map(|j| Feature { name: format!("x{j}"), kind: kind.clone() });
+    let numeric = (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: kind.clone() });
     let names = categories.iter().map(|&c| c.to_owned()).collect();
-    let category = (!categories.is_empty()).then_some(Feature { name: "c".into(), kind: FeatureKind::Slots { names } });
-    Schema { features: numeric.chain(category).collect(), classes: Vec::new() }
+    let category = (!categories.is_empty()).then_some(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } });
+    EncodedSchema { features: numeric.chain(category).collect(), classes: Vec::new() }
 }
 
-fn shards(columns: &[Column]) -> Vec<EncodedShard> {
-    let part = |column: &Column, rows: &[usize]| match column {
-        Column::F32(x) => Column::F32(rows.iter().map(|&i| x[i]).collect()),
-        Column::Code(x) => Column::Code(rows.iter().map(|&i| x[i]).collect()),
+fn shards(columns: &[EncodedColumn]) -> Vec<EncodedShard> {
+    let part = |column: &EncodedColumn, rows: &[usize]| match column {
+        EncodedColumn::F32(x) => EncodedColumn::F32(rows.iter().map(|&i| x[i]).collect()),
+        EncodedColumn::Code(x) => EncodedColumn::Code(rows.iter().map(|&i| x[i]).collect()),
         _ => panic!("expected a numeric or categorical column"),
     };
     let rows: Vec<usize> = (0..ROWS).collect();
@@ -62,20 +62,20 @@ fn shards(columns: &[Column]) -> Vec<EncodedShard> {
     rows.chunks(SHARD).enumerate().map(shard).collect()
 }
 
-fn fit(schema: &Schema, shards: &[EncodedShard], params: Value) -> (Model, Vec<f64>) {
+fn fit(schema: &EncodedSchema, shards: &[EncodedShard], params: Value) -> (Model, Vec<f64>) {
     let (model, _) = common::fit("isolation_forest", params, schema, shards);
     let scores = shards.iter().flat_map(|shard| model.predict(schema, shard, 0..shard.rows)).collect();
     (model, scores)
 }
 
-fn plain(columns: &[Vec<f32>]) -> Vec<Column> {
-    columns.iter().map(|x| Column::F32(x.clone().into())).collect()
+fn to_f32_columns(columns: &[Vec<f32>]) -> Vec<EncodedColumn> {
+    columns.iter().map(|x| EncodedColumn::F32(x.clone().into())).collect()
 }
 
 /// Returns the fraction of (anomaly, normal row) pairs that are ranked correctly.
 fn auc(scores: &[f64], anomalies: &[bool]) -> f64 {
-    let of = |kind: bool| scores.iter().zip(anomalies).filter(move |(_, a)| **a == kind).map(|(s, _)| *s);
-    let (high, low): (Vec<f64>, Vec<f64>) = (of(true).collect(), of(false).collect());
+    let scores_of = |kind: bool| scores.iter().zip(anomalies).filter(move |(_, a)| **a == kind).map(|(s, _)| *s);
+    let (high, low): (Vec<f64>, Vec<f64>) = (scores_of(true).collect(), scores_of(false).collect());
     let value = |h: f64, l: f64| f64::from(u8::from(h > l)) + 0.5 * f64::from(u8::from(h == l));
     let sum: f64 = high.iter().flat_map(|&h| low.iter().map(move |&l| value(h, l))).sum();
     sum / (high.len() * low.len()) as f64
@@ -101,11 +101,11 @@ fn correlation(a: &[f64], b: &[f64]) -> f64 {
 }
 
 #[test]
-fn scores_stand_in_the_order_of_scikit_learns() {
+fn score_ranking_matches_scikit_learn() {
     let path = format!("{}/../../../tests/reference/isolation.json", env!("CARGO_MANIFEST_DIR"));
     let reference: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     let (columns, anomalies) = data();
-    let (_, scores) = fit(&schema(&[]), &shards(&plain(&columns)), json!({"trees": 300, "seed": 1}));
+    let (_, scores) = fit(&schema(&[]), &shards(&to_f32_columns(&columns)), json!({"trees": 300, "seed": 1}));
     let theirs: Vec<f64> =
         reference["scores_of_every_eighth_row"].as_array().unwrap().iter().map(|s| s.as_f64().unwrap()).collect();
     let ours: Vec<f64> = scores.iter().copied().step_by(EVERY).collect();
@@ -120,9 +120,9 @@ fn scores_stand_in_the_order_of_scikit_learns() {
 }
 
 #[test]
-fn a_share_of_the_training_rows_lies_above_the_threshold() {
+fn contamination_sets_the_fraction_above_the_threshold() {
     let (columns, _) = data();
-    let shards = shards(&plain(&columns));
+    let shards = shards(&to_f32_columns(&columns));
     for (share, want) in [(0.05, 200), (0.0199, 79), (0.0001, 0)] {
         let (model, scores) = fit(&schema(&[]), &shards, json!({"trees": 50, "contamination": share}));
         let Model::Isolation(model) = model else { panic!("an isolation forest") };
@@ -135,29 +135,29 @@ fn a_share_of_the_training_rows_lies_above_the_threshold() {
 }
 
 #[test]
-fn rare_categories_and_rare_gaps_are_anomalies() {
+fn rare_categories_and_rare_missing_values_are_anomalies() {
     let (columns, _) = data();
     let mut numeric = columns.clone();
     for i in (0..ROWS).step_by(400) {
         numeric[2][i] = f32::NAN;
     }
     let code = |i: usize| if i % 400 == 7 { 2 } else { u32::from(i.is_multiple_of(2)) };
-    let mut all = plain(&numeric);
-    all.push(Column::Code((0..ROWS).map(code).collect()));
+    let mut all = to_f32_columns(&numeric);
+    all.push(EncodedColumn::Code((0..ROWS).map(code).collect()));
     let params = json!({"trees": 300, "max_samples": 1024});
     let (_, scores) = fit(&schema(&["even", "odd", "rare"]), &shards(&all), params);
     let mean = |rows: &dyn Fn(usize) -> bool| {
-        let own: Vec<f64> = (0..ROWS).filter(|&i| rows(i)).map(|i| scores[i]).collect();
-        own.iter().sum::<f64>() / own.len() as f64
+        let selected: Vec<f64> = (0..ROWS).filter(|&i| rows(i)).map(|i| scores[i]).collect();
+        selected.iter().sum::<f64>() / selected.len() as f64
     };
-    let (rare, gap, other) = (mean(&|i| i % 400 == 7), mean(&|i| i % 400 == 0), mean(&|i| i % 400 == 100));
-    println!("rare category {rare}, missing value {gap}, others {other}");
-    assert!(rare > other + 0.02 && gap > other + 0.02, "{rare} {gap} {other}");
+    let (rare, missing, other) = (mean(&|i| i % 400 == 7), mean(&|i| i % 400 == 0), mean(&|i| i % 400 == 100));
+    println!("rare category {rare}, missing value {missing}, others {other}");
+    assert!(rare > other + 0.02 && missing > other + 0.02, "{rare} {missing} {other}");
 }
 
 #[test]
 fn equal_rows_have_one_score_and_a_warning() {
-    let same = vec![Column::F32(vec![1.5; ROWS].into()); FEATURES];
+    let same = vec![EncodedColumn::F32(vec![1.5; ROWS].into()); FEATURES];
     let spec =
         ProgramSpec { name: "isolation_forest".into(), params: json!({"trees": 3, "max_samples": 8000}), schema: schema(&[]) };
     let result = run(spec.build().unwrap().as_ref(), &shards(&same)).unwrap();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithms::glm::FittedLinear;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const SHARD: usize = 64;
 
@@ -44,13 +44,13 @@ impl Data {
         }
     }
 
-    fn schema(&self) -> Schema {
+    fn schema(&self) -> EncodedSchema {
         let features = self.names.iter().enumerate().map(|(j, name)| {
             // Shift and scale every second column, as a `standardize` step would. This must not change the results.
             let (shift, scale) = if j % 2 == 0 { (0.0, 1.0) } else { (1.25, 0.5) };
-            Feature { name: name.clone(), kind: FeatureKind::Numeric { shift, scale } }
+            EncodedFeature { name: name.clone(), kind: FeatureKind::Numeric { shift, scale } }
         });
-        Schema { features: features.collect(), classes: vec!["malignant".into(), "benign".into()] }
+        EncodedSchema { features: features.collect(), classes: vec!["malignant".into(), "benign".into()] }
     }
 
     fn shards(&self) -> Vec<EncodedShard> {
@@ -59,7 +59,7 @@ impl Data {
             let part = cut(v, i);
             let narrow: Vec<f32> = part.iter().map(|&x| x as f32).collect();
             let fits = narrow.iter().zip(&part).all(|(a, b)| f64::from(*a) == *b);
-            if fits { Column::F32(narrow.into()) } else { Column::F64(part.into()) }
+            if fits { EncodedColumn::F32(narrow.into()) } else { EncodedColumn::F64(part.into()) }
         };
         let shard = |i: usize| {
             let rows = cut(&self.target, i).len();
@@ -90,10 +90,10 @@ impl Data {
     }
 }
 
-fn check(data: &Data, params: Value, intercept: f64, coefficients: [f64; 2], tolerance: f64) {
-    let (fitted, start, raw) = data.fit("linear_regression", params.clone());
+fn assert_coefficients(data: &Data, params: Value, intercept: f64, coefficients: [f64; 2], tolerance: f64) {
+    let (fitted, fitted_intercept, raw) = data.fit("linear_regression", params.clone());
     let close = |a: f64, b: f64| (a - b).abs() <= tolerance * b.abs().max(1.0);
-    assert!(close(start, intercept), "{params}: intercept {start}, not {intercept}");
+    assert!(close(fitted_intercept, intercept), "{params}: intercept {fitted_intercept}, not {intercept}");
     assert!(close(raw["a"], coefficients[0]) && close(raw["b"], coefficients[1]), "{params}: {raw:?}, not {coefficients:?}");
     assert!(fitted.converged && fitted.warnings.is_empty(), "{:?}", fitted.warnings);
 }
@@ -105,8 +105,8 @@ fn weighted_least_squares_of_four_rows() {
         for solver in ["auto", "gram", "lbfgs"] {
             let params = json!({"solver": solver, "standardization": standardization, "tolerance": 1e-13});
             // R's lm and the closed form, exact in decimals.
-            check(&data, params.clone(), 18.08, [6.08, -0.6], 1e-9);
-            check(&Data::small(Some(vec![2.0, 3.0, 1.0, 4.0])), params.clone(), 5.54, [-0.96, 1.7], 1e-9);
+            assert_coefficients(&data, params.clone(), 18.08, [6.08, -0.6], 1e-9);
+            assert_coefficients(&Data::small(Some(vec![2.0, 3.0, 1.0, 4.0])), params.clone(), 5.54, [-0.96, 1.7], 1e-9);
         }
     }
     // Without an intercept: Σ w x x' b = Σ w x y by Cramer's rule.
@@ -121,7 +121,7 @@ fn weighted_least_squares_of_four_rows() {
         let spec = ProgramSpec {
             name: "linear_regression".into(),
             params: json!({"solver": solver, "fit_intercept": false, "tolerance": 1e-13}),
-            schema: plain(&data),
+            schema: unscaled_schema(&data),
         };
         let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
         let fitted: FittedLinear = serde_json::from_value(value).unwrap();
@@ -132,10 +132,10 @@ fn weighted_least_squares_of_four_rows() {
 }
 
 /// Returns the schema without shifting or scaling.
-fn plain(data: &Data) -> Schema {
+fn unscaled_schema(data: &Data) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    let features = data.names.iter().map(|name| Feature { name: name.clone(), kind: kind.clone() });
-    Schema { features: features.collect(), classes: vec!["malignant".into(), "benign".into()] }
+    let features = data.names.iter().map(|name| EncodedFeature { name: name.clone(), kind: kind.clone() });
+    EncodedSchema { features: features.collect(), classes: vec!["malignant".into(), "benign".into()] }
 }
 
 /// Returns the solvers that an algorithm supports.
@@ -167,23 +167,33 @@ fn compare(case: &Value, algorithm: &str, solver: &str) -> Option<String> {
     }
     let mut params = case["params"].clone();
     params["solver"] = solver.into();
-    let spec = ProgramSpec { name: algorithm.into(), params: params.clone(), schema: plain(&data) };
+    let spec = ProgramSpec { name: algorithm.into(), params: params.clone(), schema: unscaled_schema(&data) };
     let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
     let fitted: FittedLinear = serde_json::from_value(value).unwrap();
     let Model::Linear(model) = &fitted.model else { panic!("a linear model") };
     // Compare on the standardized scale, where the coefficients have similar magnitudes.
     let want: Vec<f64> = case["coefficients"].as_array().unwrap().iter().map(|c| c.as_f64().unwrap()).collect();
-    let spread: Vec<f64> = data.columns.iter().map(|c| deviation(c)).collect();
-    let size = want.iter().zip(&spread).fold(0.0_f64, |m, (c, s)| m.max((c * s).abs()));
-    let off = (0..want.len()).map(|j| ((model.coefficients[j] - want[j]) * spread[j]).abs() / size).fold(0.0, f64::max);
-    let start =
+    let deviations: Vec<f64> = data.columns.iter().map(|c| deviation(c)).collect();
+    let size = want.iter().zip(&deviations).fold(0.0_f64, |m, (c, s)| m.max((c * s).abs()));
+    let coefficient_error =
+        (0..want.len()).map(|j| ((model.coefficients[j] - want[j]) * deviations[j]).abs() / size).fold(0.0, f64::max);
+    let intercept_error =
         (model.intercept - case["intercept"].as_f64().unwrap()).abs() / case["intercept"].as_f64().unwrap().abs().max(1.0);
     let zeros = |c: &[f64]| c.iter().filter(|&&c| c == 0.0).count();
     let same_support = zeros(&want) == zeros(&model.coefficients);
     let steps = fitted.iterations;
-    println!("{algorithm} {solver} {params}: {steps} steps, coefficients {off:.1e}, intercept {start:.1e} off");
-    let fine = off < 1e-6 && start < 1e-6 && same_support && fitted.converged && fitted.warnings.is_empty();
-    (!fine).then(|| format!("{algorithm} {params}: {off:e}, {start:e}, {same_support}, {steps}, {:?}", fitted.warnings))
+    println!(
+        "{algorithm} {solver} {params}: {steps} steps, coefficients {coefficient_error:.1e}, intercept \
+         {intercept_error:.1e} off"
+    );
+    let fine =
+        coefficient_error < 1e-6 && intercept_error < 1e-6 && same_support && fitted.converged && fitted.warnings.is_empty();
+    (!fine).then(|| {
+        format!(
+            "{algorithm} {params}: {coefficient_error:e}, {intercept_error:e}, {same_support}, {steps}, {:?}",
+            fitted.warnings
+        )
+    })
 }
 
 fn deviation(x: &[f64]) -> f64 {
@@ -196,12 +206,12 @@ fn a_schema_that_scales_changes_nothing_but_the_representation() {
     let data = Data::csv("tests/data/diabetes.csv");
     let params = json!({"l2": 0.1});
     let (_, intercept, raw) = data.fit("linear_regression", params.clone());
-    let spec = ProgramSpec { name: "linear_regression".into(), params, schema: plain(&data) };
+    let spec = ProgramSpec { name: "linear_regression".into(), params, schema: unscaled_schema(&data) };
     let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
     let fitted: FittedLinear = serde_json::from_value(value).unwrap();
-    let (start, want) = fitted.model.kind().raw_coefficients(&spec.schema).unwrap();
-    let start = start.unwrap();
-    assert!((start - intercept).abs() < 1e-9 * start.abs());
+    let (unscaled_intercept, want) = fitted.model.kind().raw_coefficients(&spec.schema).unwrap();
+    let unscaled_intercept = unscaled_intercept.unwrap();
+    assert!((unscaled_intercept - intercept).abs() < 1e-9 * unscaled_intercept.abs());
     assert!(want.iter().all(|(name, c)| (raw[name] - c).abs() < 1e-10 * c.abs().max(1.0)), "{raw:?} {want:?}");
 }
 
@@ -213,7 +223,7 @@ fn dependent_columns_are_named_and_get_zero() {
     data.names.push("twice".into());
     let (fitted, _, raw) = data.fit("linear_regression", json!({}));
     assert_eq!(raw["twice"], 0.0);
-    assert_eq!(fitted.warnings, ["determined by the features before them, coefficient 0: twice"]);
+    assert_eq!(fitted.warnings, ["these features are collinear with earlier features and get a coefficient of 0: twice"]);
     data.columns.pop();
     data.names.pop();
     let (_, _, without) = data.fit("linear_regression", json!({}));
@@ -221,14 +231,14 @@ fn dependent_columns_are_named_and_get_zero() {
 }
 
 #[test]
-fn separated_classes_are_told() {
+fn perfect_separation_gives_a_warning() {
     let x: Vec<f64> = (0..100).map(|i| f64::from(i) * 0.1).collect();
     let target = x.iter().map(|&x| if x > 5.0 { 1.0 } else { 0.0 }).collect();
     let data = Data { names: vec!["x".into()], columns: vec![x], target, weight: None, offset: None };
     for solver in ["newton", "lbfgs"] {
         let (fitted, _, _) = data.fit("logistic_regression", json!({"solver": solver}));
         assert!(
-            fitted.warnings.iter().any(|w| w.contains("classes are separated") || w.contains("not converged")),
+            fitted.warnings.iter().any(|w| w.contains("classes are perfectly separated") || w.contains("did not converge")),
             "{solver}: {fitted:?}"
         );
     }

@@ -53,14 +53,14 @@ fn number(bits: &Value) -> f64 {
 }
 
 /// Returns the signed distance between two `f64` values in ULP.
-fn steps(a: f64, b: f64) -> f64 {
-    let place = |x: f64| if x < 0.0 { -((x.to_bits() << 1 >> 1) as i64) } else { x.to_bits() as i64 };
-    (place(a) - place(b)) as f64
+fn ulp_distance(a: f64, b: f64) -> f64 {
+    let ordinal = |x: f64| if x < 0.0 { -((x.to_bits() << 1 >> 1) as i64) } else { x.to_bits() as i64 };
+    (ordinal(a) - ordinal(b)) as f64
 }
 
 /// Returns the error of a result in ULP. The true value is `above` ULP above `nearest`, the closest `f64`.
-fn error(ours: f64, nearest: f64, above: f64) -> f64 {
-    (steps(ours, nearest) - above).abs()
+fn ulp_error(ours: f64, nearest: f64, above: f64) -> f64 {
+    (ulp_distance(ours, nearest) - above).abs()
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn errors_stay_below_the_stated_bounds() {
                 (Two(f), [x, y]) => f(*x, *y),
                 _ => panic!("{name} does not take {arguments:?}"),
             };
-            let off = error(ours, number(&want[0]), want[1].as_f64().unwrap() / 1000.0);
+            let off = ulp_error(ours, number(&want[0]), want[1].as_f64().unwrap() / 1000.0);
             if off > bound {
                 failures.push(format!("{name}({arguments:?}) = {ours:e}, {off} units off"));
             }

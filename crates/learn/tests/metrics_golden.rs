@@ -7,15 +7,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{Lcg, Rows, assert_independent_of_workers, program, run, schema};
+use crate::common::{MmixRng, TestDataset, assert_independent_of_workers, program, run, schema};
 use crate::reduce_scatter::run_exchanged;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sheaf_learn::math;
-use sheaf_learn::metrics::{MetricsOutput, known};
-use sheaf_learn::model::{LinearModel, Model, Task};
-use sheaf_learn::program::{Program, ProgramSpec};
-use sheaf_learn::shard::{Column, EncodedShard, Schema, Segment};
+use sheaf_learn::metrics::{MetricsOutput, metric_names};
+use sheaf_learn::model::{LinearModel, Model, PredictionTask};
+use sheaf_learn::program::{DistributedProgram, ProgramSpec};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard};
 
 #[derive(Deserialize)]
 struct Reference {
@@ -25,7 +25,7 @@ struct Reference {
 #[derive(Deserialize)]
 struct Case {
     name: String,
-    task: Task,
+    task: PredictionTask,
     seed: u64,
     rows: usize,
     #[serde(default)]
@@ -53,7 +53,7 @@ fn reference() -> Vec<Case> {
 }
 
 impl Case {
-    fn weight(&self, random: &mut Lcg) -> f64 {
+    fn weight(&self, random: &mut MmixRng) -> f64 {
         let draw = random.below(16);
         match self.weights.as_str() {
             "none" => 1.0,
@@ -63,15 +63,15 @@ impl Case {
     }
 
     /// Builds the `metrics` program over this case's score columns.
-    fn program(&self, per_pass: u64) -> Box<dyn Program> {
-        self.program_of(per_pass, &[])
+    fn program(&self, per_pass: u64) -> Box<dyn DistributedProgram> {
+        self.program_for_splits(per_pass, &[])
     }
 
     /// Builds the `metrics` program for the given data splits.
-    fn program_of(&self, per_pass: u64, segments: &[&str]) -> Box<dyn Program> {
-        let mut params = json!({"metrics": known(self.task), "per_pass": per_pass, "segments": segments});
+    fn program_for_splits(&self, per_pass: u64, segments: &[&str]) -> Box<dyn DistributedProgram> {
+        let mut params = json!({"metrics": metric_names(self.task), "per_pass": per_pass, "segments": segments});
         params["task"] = json!(self.task);
-        if self.task != Task::Multiclass {
+        if self.task != PredictionTask::Multiclass {
             params["scores"] = json!("score");
             return program("metrics", params, &["score"]);
         }
@@ -80,8 +80,8 @@ impl Case {
         program("metrics", params, &names.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    fn classes(&self) -> Rows {
-        let mut random = Lcg(self.seed);
+    fn multiclass_data(&self) -> TestDataset {
+        let mut random = MmixRng(self.seed);
         let mut scores = vec![Vec::new(); self.classes];
         let (mut target, mut weight) = (Vec::new(), Vec::new());
         for _ in 0..self.rows {
@@ -96,9 +96,9 @@ impl Case {
             target.push(parts.iter().position(reaches).unwrap() as f64);
             weight.push(self.weight(&mut random));
         }
-        Rows {
-            segments: vec![Segment::Test; self.rows],
-            columns: scores.into_iter().map(|column| Column::F64(column.into())).collect(),
+        TestDataset {
+            segments: vec![DataSplit::Test; self.rows],
+            columns: scores.into_iter().map(|column| EncodedColumn::F64(column.into())).collect(),
             target: Some(target),
             weight: Some(weight).filter(|_| self.weights != "none"),
             row_ids: None,
@@ -106,14 +106,14 @@ impl Case {
     }
 
     /// Generates the rows of the reference script, all in the test split.
-    fn data(&self) -> Rows {
-        if self.task == Task::Multiclass {
-            return self.classes();
+    fn data(&self) -> TestDataset {
+        if self.task == PredictionTask::Multiclass {
+            return self.multiclass_data();
         }
-        let mut random = Lcg(self.seed);
+        let mut random = MmixRng(self.seed);
         let (mut scores, mut target, mut weight) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..self.rows {
-            if self.task == Task::Binary {
+            if self.task == PredictionTask::Binary {
                 let step = random.below(self.steps + 1);
                 let chance = random.below(self.one_in * self.steps);
                 scores.push(f64::from(step) / f64::from(self.steps));
@@ -126,9 +126,9 @@ impl Case {
             }
             weight.push(self.weight(&mut random));
         }
-        Rows {
-            segments: vec![Segment::Test; self.rows],
-            columns: vec![Column::F64(scores.into())],
+        TestDataset {
+            segments: vec![DataSplit::Test; self.rows],
+            columns: vec![EncodedColumn::F64(scores.into())],
             target: Some(target),
             weight: Some(weight).filter(|_| self.weights != "none"),
             row_ids: None,
@@ -136,8 +136,8 @@ impl Case {
     }
 }
 
-fn metrics(task: Task, per_pass: u64) -> Box<dyn Program> {
-    let params = json!({"task": task, "scores": "score", "metrics": known(task), "per_pass": per_pass});
+fn metrics(task: PredictionTask, per_pass: u64) -> Box<dyn DistributedProgram> {
+    let params = json!({"task": task, "scores": "score", "metrics": metric_names(task), "per_pass": per_pass});
     program("metrics", params, &["score"])
 }
 
@@ -145,7 +145,7 @@ fn output(value: Value) -> MetricsOutput {
     serde_json::from_value(value).unwrap()
 }
 
-fn of_rows(task: Task, rows: &Rows) -> MetricsOutput {
+fn evaluate(task: PredictionTask, rows: &TestDataset) -> MetricsOutput {
     output(run(&*metrics(task, 1 << 20), &rows.shards(64)))
 }
 
@@ -156,7 +156,7 @@ fn assert_close(found: f64, expected: f64, what: &str) {
 }
 
 #[test]
-fn as_scikit_learn() {
+fn metrics_match_scikit_learn() {
     let cases = reference();
     assert_eq!(cases.len(), 13);
     for case in cases {
@@ -165,7 +165,7 @@ fn as_scikit_learn() {
         for (class, expected) in case.class_rows.iter().enumerate() {
             assert_eq!(rows_of(class), *expected, "{} class {class}", case.name);
         }
-        if case.task == Task::Binary {
+        if case.task == PredictionTask::Binary {
             assert_eq!(rows.target.as_ref().unwrap().iter().filter(|y| **y == 1.0).count(), case.positives, "{}", case.name);
         }
         for (size, per_pass) in [(64, 1 << 20), (1536, 1 << 20), (100_000, 1 << 20), (512, 300)] {
@@ -174,7 +174,7 @@ fn as_scikit_learn() {
             // Some regression predictions are negative, so metrics that take their logarithm are undefined.
             let mut undefined = found.undefined.values().flat_map(BTreeMap::keys);
             assert!(undefined.all(|name| name == "rmsle" || name.ends_with("_deviance")), "{:?}", found.undefined);
-            assert_eq!(found.segments["test"].len(), known(case.task).len());
+            assert_eq!(found.segments["test"].len(), metric_names(case.task).len());
             for (metric, expected) in &case.metrics {
                 let value = found.segments["test"][metric].unwrap();
                 assert_close(value, *expected, &format!("{metric} of {} in shards of {size}", case.name));
@@ -189,14 +189,14 @@ fn as_scikit_learn() {
 /// The usual seven-row example: ROC points (0,0)(0,.25)(1/3,.75)(2/3,.75)(1,1), so the area is 17/24.
 #[test]
 fn binary_example() {
-    let rows = Rows {
-        segments: vec![Segment::Test; 7],
-        columns: vec![Column::F64(vec![0.1, 0.1, 0.4, 0.6, 0.6, 0.6, 0.8].into())],
+    let rows = TestDataset {
+        segments: vec![DataSplit::Test; 7],
+        columns: vec![EncodedColumn::F64(vec![0.1, 0.1, 0.4, 0.6, 0.6, 0.6, 0.8].into())],
         target: Some(vec![0.0, 1.0, 0.0, 0.0, 1.0, 1.0, 1.0]),
-        ..Rows::default()
+        ..TestDataset::default()
     };
     for size in 1..8 {
-        let found = output(run(&*metrics(Task::Binary, 2), &rows.shards(size)));
+        let found = output(run(&*metrics(PredictionTask::Binary, 2), &rows.shards(size)));
         let value = |name: &str| found.segments["test"][name].unwrap();
         assert_close(value("auc"), 17.0 / 24.0, "auc");
         assert_close(value("pr_auc"), 0.25 + 0.5 * 0.75 + 0.25 * 4.0 / 7.0, "pr_auc");
@@ -205,25 +205,25 @@ fn binary_example() {
 }
 
 /// Returns the rows of a case, assigned at random to the three data splits.
-fn three_segments(case: &Case) -> Rows {
-    let mut random = Lcg(99);
+fn with_random_splits(case: &Case) -> TestDataset {
+    let mut random = MmixRng(99);
     let mut rows = case.data();
-    rows.segments.iter_mut().for_each(|s| *s = Segment::ALL[[0, 0, 1, 2][random.below(4) as usize]]);
+    rows.segments.iter_mut().for_each(|s| *s = DataSplit::ALL[[0, 0, 1, 2][random.below(4) as usize]]);
     rows
 }
 
 fn with_empty_shards(mut shards: Vec<EncodedShard>) -> Vec<EncodedShard> {
     for at in [0, 2, shards.len()] {
-        let columns = vec![Column::F64(Vec::new().into())];
+        let columns = vec![EncodedColumn::F64(Vec::new().into())];
         shards.insert(at, EncodedShard { columns, target: Some(Vec::new().into()), ..EncodedShard::default() });
     }
     shards
 }
 
 #[test]
-fn the_same_bits_for_any_workers_and_empty_shards() {
+fn results_are_identical_for_any_workers_and_empty_shards() {
     for case in reference().iter().filter(|c| c.rows <= 3000) {
-        let shards = with_empty_shards(three_segments(case).shards(64));
+        let shards = with_empty_shards(with_random_splits(case).shards(64));
         for per_pass in [100, 1 << 20] {
             let found = output(assert_independent_of_workers(&*case.program(per_pass), &shards));
             assert_eq!(found.rows.values().sum::<u64>(), case.rows as u64);
@@ -233,22 +233,22 @@ fn the_same_bits_for_any_workers_and_empty_shards() {
 }
 
 #[test]
-fn segments_are_measured_apart() {
+fn splits_are_evaluated_separately() {
     let case = &reference()[3];
-    let rows = three_segments(case);
-    let found = of_rows(case.task, &rows);
-    for segment in Segment::ALL {
+    let rows = with_random_splits(case);
+    let found = evaluate(case.task, &rows);
+    for segment in DataSplit::ALL {
         let picked: Vec<usize> = (0..case.rows).filter(|i| rows.segments[*i] == segment).collect();
-        let of = |values: &[f64]| picked.iter().map(|i| values[*i]).collect::<Vec<f64>>();
-        let Column::F64(scores) = &rows.columns[0] else { panic!("scores are numbers") };
-        let alone = Rows {
-            segments: vec![Segment::Train; picked.len()],
-            columns: vec![Column::F64(of(scores).into())],
-            target: rows.target.as_deref().map(of),
-            weight: rows.weight.as_deref().map(of),
+        let select = |values: &[f64]| picked.iter().map(|i| values[*i]).collect::<Vec<f64>>();
+        let EncodedColumn::F64(scores) = &rows.columns[0] else { panic!("scores are numbers") };
+        let alone = TestDataset {
+            segments: vec![DataSplit::Train; picked.len()],
+            columns: vec![EncodedColumn::F64(select(scores).into())],
+            target: rows.target.as_deref().map(select),
+            weight: rows.weight.as_deref().map(select),
             row_ids: None,
         };
-        let alone = of_rows(case.task, &alone);
+        let alone = evaluate(case.task, &alone);
         for (metric, value) in &found.segments[segment.name()] {
             assert_close(value.unwrap(), alone.segments["train"][metric].unwrap(), metric);
         }
@@ -256,15 +256,15 @@ fn segments_are_measured_apart() {
 }
 
 #[test]
-fn segments_can_be_left_out() {
+fn splits_can_be_excluded() {
     let cases = reference();
-    for case in [&cases[3], cases.iter().find(|c| c.task == Task::Multiclass).unwrap()] {
-        let shards = three_segments(case).shards(64);
-        let of = |segments: &[&str]| output(run(&*case.program_of(1 << 20, segments), &shards));
-        let all = of(&[]);
-        assert_eq!(all, of(&["test", "train", "validation"]));
+    for case in [&cases[3], cases.iter().find(|c| c.task == PredictionTask::Multiclass).unwrap()] {
+        let shards = with_random_splits(case).shards(64);
+        let evaluate_splits = |segments: &[&str]| output(run(&*case.program_for_splits(1 << 20, segments), &shards));
+        let all = evaluate_splits(&[]);
+        assert_eq!(all, evaluate_splits(&["test", "train", "validation"]));
         for some in [&["test"][..], &["train", "test"], &["validation"]] {
-            let found = of(some);
+            let found = evaluate_splits(some);
             assert!(found.segments.keys().map(String::as_str).all(|s| some.contains(&s)) && found.segments.len() == some.len());
             assert!(found.segments.iter().all(|(segment, values)| *values == all.segments[segment]));
             assert!(found.rows.iter().all(|(segment, rows)| *rows == all.rows[segment]));
@@ -273,9 +273,9 @@ fn segments_can_be_left_out() {
 }
 
 #[test]
-fn owners_of_spans_give_the_bits_of_one_process() {
-    for case in reference().iter().filter(|c| c.rows <= 3000 && c.task != Task::Regression) {
-        let (program, shards) = (case.program(100), three_segments(case).shards(256));
+fn reduce_scatter_ranking_matches_a_single_process() {
+    for case in reference().iter().filter(|c| c.rows <= 3000 && c.task != PredictionTask::Regression) {
+        let (program, shards) = (case.program(100), with_random_splits(case).shards(256));
         let expected = run(&*program, &shards).to_string();
         for workers in [&[1][..], &[7], &[3, 0, 2, 2, 0]] {
             let outcome = run_exchanged(&*program, &shards, |attempt| workers[attempt % workers.len()], |_| false);
@@ -289,23 +289,23 @@ fn owners_of_spans_give_the_bits_of_one_process() {
 fn the_size_of_spans_changes_only_the_rounding_of_weights() {
     for case in reference().iter().filter(|c| c.rows <= 3000) {
         let shards = case.data().shards(512);
-        let whole = output(run(&*case.program(1 << 20), &shards));
+        let single_span = output(run(&*case.program(1 << 20), &shards));
         for per_pass in [29, 500, 2000] {
             let found = output(run(&*case.program(per_pass), &shards));
             if case.weights == "none" {
-                assert_eq!(found, whole, "{} {per_pass}", case.name);
+                assert_eq!(found, single_span, "{} {per_pass}", case.name);
             }
-            for (metric, value) in &whole.segments["test"] {
+            for (metric, value) in &single_span.segments["test"] {
                 assert_close(found.segments["test"][metric].unwrap_or(-1.0), value.unwrap_or(-1.0), metric);
             }
         }
     }
 }
 
-fn small(scores: &[f64], target: &[f64], weight: Option<&[f64]>) -> Rows {
-    Rows {
-        segments: vec![Segment::Train; scores.len()],
-        columns: vec![Column::F64(scores.to_vec().into())],
+fn small_dataset(scores: &[f64], target: &[f64], weight: Option<&[f64]>) -> TestDataset {
+    TestDataset {
+        segments: vec![DataSplit::Train; scores.len()],
+        columns: vec![EncodedColumn::F64(scores.to_vec().into())],
         target: Some(target.to_vec()),
         weight: weight.map(<[f64]>::to_vec),
         row_ids: None,
@@ -313,14 +313,14 @@ fn small(scores: &[f64], target: &[f64], weight: Option<&[f64]>) -> Rows {
 }
 
 #[test]
-fn what_is_not_defined_says_why() {
-    let reasons = |task, rows: &Rows| {
-        let found = of_rows(task, rows);
+fn undefined_metrics_have_a_reason() {
+    let reasons = |task, rows: &TestDataset| {
+        let found = evaluate(task, rows);
         let reasons = found.undefined.get("train").cloned().unwrap_or_default();
         for (name, value) in &found.segments["train"] {
             assert_eq!(value.is_none(), reasons.contains_key(name), "{name}");
         }
-        let first = &known(task)[..if task == Task::Binary { 8 } else { 4 }];
+        let first = &metric_names(task)[..if task == PredictionTask::Binary { 8 } else { 4 }];
         reasons
             .into_iter()
             .filter(|(name, _)| first.contains(&name.as_str()))
@@ -330,7 +330,7 @@ fn what_is_not_defined_says_why() {
     let one_class = "auc: the split contains only one class";
     let none_positive = ["no row is positive or predicted positive", "no row is positive", "no row is predicted positive"];
     assert_eq!(
-        reasons(Task::Binary, &small(&[0.1, 0.4], &[0.0, 0.0], None)),
+        reasons(PredictionTask::Binary, &small_dataset(&[0.1, 0.4], &[0.0, 0.0], None)),
         [
             one_class.to_owned(),
             format!("f1: {}", none_positive[0]),
@@ -339,40 +339,44 @@ fn what_is_not_defined_says_why() {
             format!("recall: {}", none_positive[1])
         ]
     );
-    assert_eq!(reasons(Task::Binary, &small(&[0.7, 0.9], &[1.0, 1.0], Some(&[2.0, 0.5]))), [one_class]);
+    assert_eq!(reasons(PredictionTask::Binary, &small_dataset(&[0.7, 0.9], &[1.0, 1.0], Some(&[2.0, 0.5]))), [one_class]);
     // A class whose rows all have weight 0 counts as absent.
-    assert_eq!(reasons(Task::Binary, &small(&[0.7, 0.9], &[1.0, 0.0], Some(&[2.0, 0.0]))), [one_class]);
-    assert_eq!(reasons(Task::Binary, &small(&[0.2, 0.9], &[0.0, 1.0], Some(&[0.0, 0.0]))).len(), 8);
-    assert_eq!(reasons(Task::Regression, &small(&[0.2, 0.9], &[3.0, 3.0], None)), ["r2: the target is constant"]);
-    let large = small(&[1e200, 0.0], &[0.0, 1.0], None);
-    assert_eq!(reasons(Task::Regression, &large).len(), 3);
-    assert!(of_rows(Task::Binary, &Rows::default()).segments.is_empty());
+    assert_eq!(reasons(PredictionTask::Binary, &small_dataset(&[0.7, 0.9], &[1.0, 0.0], Some(&[2.0, 0.0]))), [one_class]);
+    assert_eq!(reasons(PredictionTask::Binary, &small_dataset(&[0.2, 0.9], &[0.0, 1.0], Some(&[0.0, 0.0]))).len(), 8);
+    assert_eq!(
+        reasons(PredictionTask::Regression, &small_dataset(&[0.2, 0.9], &[3.0, 3.0], None)),
+        ["r2: the target is constant"]
+    );
+    let large = small_dataset(&[1e200, 0.0], &[0.0, 1.0], None);
+    assert_eq!(reasons(PredictionTask::Regression, &large).len(), 3);
+    assert!(evaluate(PredictionTask::Binary, &TestDataset::default()).segments.is_empty());
 }
 
 #[test]
-fn rows_that_cannot_be_measured_are_counted() {
-    let error = |task, rows: &Rows| sheaf_learn::program::run(&*metrics(task, 10), &rows.shards(2)).unwrap_err().to_string();
-    let bad_target = small(&[0.1, 0.2, 0.3], &[0.0, 2.0, f64::NAN], None);
+fn invalid_rows_are_counted_in_the_error() {
+    let error =
+        |task, rows: &TestDataset| sheaf_learn::program::run(&*metrics(task, 10), &rows.shards(2)).unwrap_err().to_string();
+    let bad_target = small_dataset(&[0.1, 0.2, 0.3], &[0.0, 2.0, f64::NAN], None);
     let expected = "2 rows of the train split have a target other than 0 and 1: remove them or set `columns.positive`";
-    assert_eq!(error(Task::Binary, &bad_target), expected);
-    assert!(error(Task::Binary, &small(&[f64::NAN, 0.2], &[0.0, 1.0], None)).contains("no finite prediction"));
-    assert!(error(Task::Regression, &small(&[0.1], &[1.0], Some(&[-1.0]))).contains("negative weight"));
-    let no_target = Rows { target: None, ..small(&[0.1], &[1.0], None) };
-    assert!(error(Task::Regression, &no_target).contains("no target"));
+    assert_eq!(error(PredictionTask::Binary, &bad_target), expected);
+    assert!(error(PredictionTask::Binary, &small_dataset(&[f64::NAN, 0.2], &[0.0, 1.0], None)).contains("no finite prediction"));
+    assert!(error(PredictionTask::Regression, &small_dataset(&[0.1], &[1.0], Some(&[-1.0]))).contains("negative weight"));
+    let no_target = TestDataset { target: None, ..small_dataset(&[0.1], &[1.0], None) };
+    assert!(error(PredictionTask::Regression, &no_target).contains("no target"));
 }
 
 /// There are four classes, and the last one is neither a label nor a prediction of any row.
 #[test]
-fn an_absent_class_leaves_the_plain_area_undefined() {
+fn an_absent_class_makes_unweighted_auc_undefined() {
     let columns = [[0.7, 0.2, 0.1, 0.4], [0.2, 0.7, 0.2, 0.4], [0.1, 0.1, 0.7, 0.2], [0.0; 4]];
-    let rows = Rows {
-        segments: vec![Segment::Train; 4],
-        columns: columns.map(|c| Column::F64(c.to_vec().into())).to_vec(),
+    let rows = TestDataset {
+        segments: vec![DataSplit::Train; 4],
+        columns: columns.map(|c| EncodedColumn::F64(c.to_vec().into())).to_vec(),
         target: Some(vec![0.0, 1.0, 2.0, 1.0]),
-        ..Rows::default()
+        ..TestDataset::default()
     };
     let names = ["a", "b", "c", "d"];
-    let params = json!({"task": "multiclass", "scores": names, "metrics": known(Task::Multiclass)});
+    let params = json!({"task": "multiclass", "scores": names, "metrics": metric_names(PredictionTask::Multiclass)});
     for size in [1, 4] {
         let found = output(run(&*program("metrics", params.clone(), &names), &rows.shards(size)));
         let reasons: Vec<_> = found.undefined["train"].iter().collect();
@@ -388,12 +392,12 @@ fn an_absent_class_leaves_the_plain_area_undefined() {
 }
 
 #[test]
-fn a_model_of_many_classes_is_scored_on_the_way() {
+fn a_multiclass_model_is_scored_during_evaluation() {
     // Without trees, every row gets the softmax of `base`.
     let base = [0.5_f64, 0.0, -0.5];
     let model = json!({"trees": {"task": "multiclass", "link": "softmax", "base": base, "trees": []}});
-    let schema = Schema { classes: ["red", "green", "blue"].map(str::to_owned).to_vec(), ..schema(&["x"]) };
-    let rows = small(&[0.0; 6], &[0.0, 0.0, 1.0, 2.0, 2.0, 2.0], None);
+    let schema = EncodedSchema { classes: ["red", "green", "blue"].map(str::to_owned).to_vec(), ..schema(&["x"]) };
+    let rows = small_dataset(&[0.0; 6], &[0.0, 0.0, 1.0, 2.0, 2.0, 2.0], None);
     let params = json!({"task": "multiclass", "model": model, "metrics": ["log_loss", "accuracy", "auc_ovr"]});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema.clone() };
     let found = output(assert_independent_of_workers(&*spec.build().unwrap(), &rows.shards(2)));
@@ -407,26 +411,26 @@ fn a_model_of_many_classes_is_scored_on_the_way() {
 }
 
 #[test]
-fn a_model_is_scored_on_the_way() {
-    let model = Model::Linear(LinearModel { task: Task::Binary, intercept: -0.5, coefficients: vec![2.0] });
+fn a_model_is_scored_during_evaluation() {
+    let model = Model::Linear(LinearModel { task: PredictionTask::Binary, intercept: -0.5, coefficients: vec![2.0] });
     let case = &reference()[1];
     let rows = case.data();
     let shards = rows.shards(64);
     let schema = schema(&["score"]);
-    let params = json!({"task": "binary", "model": model, "metrics": known(Task::Binary)});
+    let params = json!({"task": "binary", "model": model, "metrics": metric_names(PredictionTask::Binary)});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema.clone() };
     let found = assert_independent_of_workers(&*spec.build().unwrap(), &shards);
     let scored: Vec<EncodedShard> = shards
         .iter()
-        .map(|s| EncodedShard { columns: vec![Column::F64(model.predict(&schema, s, 0..s.rows).into())], ..s.clone() })
+        .map(|s| EncodedShard { columns: vec![EncodedColumn::F64(model.predict(&schema, s, 0..s.rows).into())], ..s.clone() })
         .collect();
-    assert_eq!(found.to_string(), run(&*metrics(Task::Binary, 1 << 20), &scored).to_string());
+    assert_eq!(found.to_string(), run(&*metrics(PredictionTask::Binary, 1 << 20), &scored).to_string());
     // The logistic function keeps the order of the scores.
     assert_close(output(found).segments["test"]["auc"].unwrap(), case.metrics["auc"], "auc");
 }
 
 #[test]
-fn wrong_parameters_are_refused() {
+fn invalid_parameters_are_rejected() {
     let model = json!({"linear": {"task": "regression", "intercept": 0.0, "coefficients": [1.0]}});
     let error = |params: Value| {
         let spec = ProgramSpec { name: "metrics".into(), params, schema: schema(&["score"]) };

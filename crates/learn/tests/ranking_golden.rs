@@ -5,11 +5,11 @@
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
-use crate::common::{self, Lcg};
+use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::query::{Ranked, runs};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::query_group::{RankedQuery, query_ranges};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 const QUERIES: u32 = 800;
 const NUMERIC: usize = 8;
@@ -24,20 +24,20 @@ struct Data {
     weight: Vec<f64>,
 }
 
-fn draw(random: &mut Lcg) -> f64 {
+fn uniform(random: &mut MmixRng) -> f64 {
     f64::from(random.next()) / 4_294_967_296.0
 }
 
 impl Data {
     fn queries() -> Self {
-        let mut random = Lcg(4242);
+        let mut random = MmixRng(4242);
         let mut out = Self { numeric: vec![Vec::new(); NUMERIC], ..Self::default() };
         for q in 0..QUERIES {
-            let rows = 5 + (draw(&mut random) * 56.0) as u32;
-            let scale = 0.5 + 2.0 * draw(&mut random);
+            let rows = 5 + (uniform(&mut random) * 56.0) as u32;
+            let scale = 0.5 + 2.0 * uniform(&mut random);
             for _ in 0..rows {
-                let mut u: Vec<f64> = (0..NUMERIC).map(|_| draw(&mut random)).collect();
-                let noise = draw(&mut random) + draw(&mut random) + draw(&mut random) - 1.5;
+                let mut u: Vec<f64> = (0..NUMERIC).map(|_| uniform(&mut random)).collect();
+                let noise = uniform(&mut random) + uniform(&mut random) + uniform(&mut random) - 1.5;
                 u[2] = (u[2] * 10.0).floor() / 10.0;
                 let s = 2.0 * u[0] * u[1] + 0.8 * u[2] - u[3] * u[4] + 0.6 * u[5] + 0.6 * noise;
                 out.label.push([0.9, 1.4, 1.9, 2.4].iter().filter(|edge| s >= **edge).count() as f64);
@@ -52,15 +52,15 @@ impl Data {
     }
 
     fn scored() -> Self {
-        let mut random = Lcg(77);
+        let mut random = MmixRng(77);
         let mut out = Self::default();
         for q in 0..100 {
-            let rows = 1 + (draw(&mut random) * 30.0) as u32;
-            let weight = f64::from(1 + (draw(&mut random) * 8.0) as u32) / 4.0;
+            let rows = 1 + (uniform(&mut random) * 30.0) as u32;
+            let weight = f64::from(1 + (uniform(&mut random) * 8.0) as u32) / 4.0;
             for _ in 0..rows {
-                let grade = (draw(&mut random) * 7.0).floor() - 2.0;
+                let grade = (uniform(&mut random) * 7.0).floor() - 2.0;
                 out.label.push(grade.max(0.0));
-                out.score.push(draw(&mut random) + 0.1 * grade);
+                out.score.push(uniform(&mut random) + 0.1 * grade);
                 out.query.push(q);
                 out.weight.push(weight);
             }
@@ -70,10 +70,10 @@ impl Data {
 
     /// Returns the queries that satisfy `wanted` as shards of at least `min_rows` rows, all in one data split. A query
     /// is never divided.
-    fn shards(&self, least: usize, wanted: impl Fn(u32) -> bool, weighted: bool, test: bool) -> Vec<EncodedShard> {
+    fn shards(&self, min_rows: usize, wanted: impl Fn(u32) -> bool, weighted: bool, test: bool) -> Vec<EncodedShard> {
         let mut cuts: Vec<Vec<usize>> = vec![Vec::new()];
-        for run in runs(&self.query, 0..self.query.len()).filter(|run| wanted(self.query[run.start])) {
-            if cuts.last().unwrap().len() >= least {
+        for run in query_ranges(&self.query, 0..self.query.len()).filter(|run| wanted(self.query[run.start])) {
+            if cuts.last().unwrap().len() >= min_rows {
                 cuts.push(Vec::new());
             }
             cuts.last_mut().unwrap().extend(run);
@@ -81,8 +81,8 @@ impl Data {
         let shard = |(index, rows): (usize, Vec<usize>)| {
             let n = rows.len();
             let columns = match self.score.is_empty() {
-                true => self.numeric.iter().map(|x| Column::F32(rows.iter().map(|&i| x[i]).collect())).collect(),
-                false => vec![Column::F64(rows.iter().map(|&i| self.score[i]).collect())],
+                true => self.numeric.iter().map(|x| EncodedColumn::F32(rows.iter().map(|&i| x[i]).collect())).collect(),
+                false => vec![EncodedColumn::F64(rows.iter().map(|&i| self.score[i]).collect())],
             };
             EncodedShard {
                 index: index as u32,
@@ -99,9 +99,9 @@ impl Data {
     }
 }
 
-fn schema(names: impl Iterator<Item = String>) -> Schema {
+fn schema(names: impl Iterator<Item = String>) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    Schema { features: names.map(|name| Feature { name, kind: kind.clone() }).collect(), classes: Vec::new() }
+    EncodedSchema { features: names.map(|name| EncodedFeature { name, kind: kind.clone() }).collect(), classes: Vec::new() }
 }
 
 fn reference() -> Value {
@@ -109,7 +109,7 @@ fn reference() -> Value {
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-fn measured(names: &[&str], shards: &[EncodedShard]) -> Value {
+fn evaluate(names: &[&str], shards: &[EncodedShard]) -> Value {
     let params = json!({"task": "ranking", "scores": "score", "metrics": names});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema(["score".to_owned()].into_iter()) };
     run(spec.build().unwrap().as_ref(), shards).unwrap()["segments"]["test"].clone()
@@ -123,19 +123,21 @@ fn metrics_agree_with_scikit_learn() {
         let (found, want) = (found.as_f64().unwrap(), want.as_f64().unwrap());
         assert!((found - want).abs() < 1e-12, "{name}: {found}, scikit-learn has {want}");
     };
-    let whole = measured(&names, &data.shards(100_000, |_| true, false, true));
+    let one_shard = evaluate(&names, &data.shards(100_000, |_| true, false, true));
     for name in &names[..6] {
-        check(name, &whole[name], &reference[name]);
+        check(name, &one_shard[name], &reference[name]);
     }
-    assert!(whole["mrr"].as_f64().unwrap() > whole["map"].as_f64().unwrap() && whole["recall@10"].as_f64().unwrap() < 1.0);
-    let cut = measured(&names, &data.shards(64, |_| true, false, true));
-    names.iter().for_each(|name| check(name, &cut[name], &whole[name]));
-    let weighted = measured(&["ndcg@5"], &data.shards(64, |_| true, true, true));
+    assert!(
+        one_shard["mrr"].as_f64().unwrap() > one_shard["map"].as_f64().unwrap() && one_shard["recall@10"].as_f64().unwrap() < 1.0
+    );
+    let many_shards = evaluate(&names, &data.shards(64, |_| true, false, true));
+    names.iter().for_each(|name| check(name, &many_shards[name], &one_shard[name]));
+    let weighted = evaluate(&["ndcg@5"], &data.shards(64, |_| true, true, true));
     check("weighted ndcg@5", &weighted["ndcg@5"], &reference["weighted ndcg@5"]);
 }
 
 #[test]
-fn what_cannot_be_ranked_is_said() {
+fn invalid_ranking_data_gives_a_clear_error() {
     let data = Data::scored();
     let build = |shards: &[EncodedShard]| {
         let params = json!({"task": "ranking", "scores": "score"});
@@ -152,13 +154,13 @@ fn what_cannot_be_ranked_is_said() {
 /// Returns the mean NDCG@10 over all queries under 4-fold cross-validation.
 fn ndcg(data: &Data, params: &Value, weighted: bool) -> f64 {
     let schema = schema((0..NUMERIC).map(|j| format!("x{j}")));
-    let (mut sum, mut queries, mut ranked) = (0.0, 0.0, Ranked::default());
+    let (mut sum, mut queries, mut ranked) = (0.0, 0.0, RankedQuery::default());
     for fold in 0..4 {
         let train = data.shards(4_096, |q| q % 4 != fold, weighted, false);
         let (model, _) = common::fit("gradient_boosting", params.clone(), &schema, &train);
         for shard in data.shards(4_096, |q| q % 4 == fold, false, false) {
             let scores = model.predict(&schema, &shard, 0..shard.rows);
-            for run in runs(shard.query.as_deref().unwrap(), 0..shard.rows) {
+            for run in query_ranges(shard.query.as_deref().unwrap(), 0..shard.rows) {
                 ranked.rank(&scores[run.clone()], &shard.target.as_deref().unwrap()[run]);
                 sum += ranked.ndcg(10);
                 queries += 1.0;
@@ -184,7 +186,7 @@ fn queries_are_ranked_as_well_as_by_lightgbm() {
 
 /// With labels above 2 counted as relevant, boosting the `map` objective reduces its loss substantially.
 #[test]
-fn average_precision_is_learnt() {
+fn the_map_objective_reduces_its_loss() {
     let mut data = Data::queries();
     data.label.iter_mut().for_each(|label| *label = f64::from(*label > 2.0));
     let schema = schema((0..NUMERIC).map(|j| format!("x{j}")));

@@ -9,17 +9,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::{Exchange, LearnError, Progress};
+use sheaf_learn::algorithm::{AlgorithmProgress, LearnError, MergeStrategy};
 use sheaf_learn::algorithms::gradient_boosting::from_params;
-use sheaf_learn::kernels::Level;
+use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangeOffer, ExchangePlan, ShuffleCapacity};
-use sheaf_learn::program::{Chapters, Erased, Local, Partial, Program, ProgramSpec, Step, catch_up, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::program::{
+    BroadcastVariables, DistributedProgram, ErasedAlgorithm, ErasedPartial, ErasedShardState, ProgramSpec, ProgramStep, run,
+    sync_broadcast_variables,
+};
+use sheaf_learn::reduction_tree::{covering_blocks, reduce};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::shared_merger::SharedMerger;
-use sheaf_learn::tree::{cover, reduce};
-use sheaf_learn::trees::batch::Limits;
+use sheaf_learn::trees::batch::TreeBatchLimits;
 
-use crate::common::Lcg;
+use crate::common::MmixRng;
 
 /// The result and statistics of a run with reduce-scatter.
 #[derive(Debug, Default)]
@@ -36,20 +39,21 @@ pub struct ExchangeOutcome {
 /// Runs a program as a cluster would. `workers` gives the number of workers of each attempt at a step, or 0 if the coordinator
 /// merges its partials. All owners but one lose their caches before each attempt for which `loses_cache` holds.
 pub fn run_exchanged(
-    program: &dyn Program,
+    program: &dyn DistributedProgram,
     shards: &[EncodedShard],
     workers: impl Fn(usize) -> u32,
     loses_cache: impl Fn(usize) -> bool,
 ) -> ExchangeOutcome {
-    let (mut state, mut chapters, exchanger) = (program.start().unwrap(), program.chapters(), program.exchanger().unwrap());
-    let mut locals: Vec<Local> = shards.iter().map(|_| program.local()).collect();
+    let (mut state, mut chapters, exchanger) =
+        (program.start().unwrap(), program.new_broadcast_variables(), program.as_reduce_scatter().unwrap());
+    let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     let (mut caches, mut outcome, mut are_caches_lost) = (BTreeMap::new(), ExchangeOutcome::default(), false);
     for attempt in 0.. {
         let shuffle = ShuffleCapacity { workers: workers(attempt), bytes_per_worker: 32 << 10 };
         let offer = ExchangeOffer { workers: shuffle.workers, min_bytes: 0, are_caches_lost, shuffle };
         let plan = exchanger.plan_step(&mut state, offer).unwrap();
-        let count = catch_up(program, &state, &mut chapters).unwrap();
-        let step = program.open(&chapters, count, &program.message(&state).unwrap()).unwrap();
+        let count = sync_broadcast_variables(program, &state, &mut chapters).unwrap();
+        let step = program.open_step(&chapters, count, &program.step_input(&state).unwrap()).unwrap();
         let partials = compute_partials(program, step.as_ref(), shards, &mut locals);
         if loses_cache(attempt) {
             caches.retain(|partition, _| *partition == attempt % 4);
@@ -65,12 +69,12 @@ pub fn run_exchanged(
             exchanger.gather_results(&mut state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())
         } else {
             let encoded: Vec<_> =
-                partials.into_iter().map(|(range, partial)| (range, partial.map(Partial::into_bytes))).collect();
+                partials.into_iter().map(|(range, partial)| (range, partial.map(ErasedPartial::into_bytes))).collect();
             outcome.received += encoded.iter().filter_map(|(_, bytes)| bytes.as_ref()).map(Vec::len).sum::<usize>();
             program.update(&mut state, merge_encoded(program, encoded))
         };
         are_caches_lost = false;
-        if progress.unwrap() == Progress::Done {
+        if progress.unwrap() == AlgorithmProgress::Done {
             break;
         }
     }
@@ -79,16 +83,16 @@ pub fn run_exchanged(
 
 /// Returns the partials of three workers with unequal shares.
 fn compute_partials(
-    program: &dyn Program,
-    step: &dyn Step,
+    program: &dyn DistributedProgram,
+    step: &dyn ProgramStep,
     shards: &[EncodedShard],
-    locals: &mut [Local],
-) -> Vec<(Range<u32>, Option<Partial>)> {
+    locals: &mut [ErasedShardState],
+) -> Vec<(Range<u32>, Option<ErasedPartial>)> {
     let count = shards.len() as u32;
     let leases = [count * 2 / 3..count, 0..count / 5, count / 5..count * 2 / 3].into_iter().filter(|lease| !lease.is_empty());
-    let is_sum = program.exchange() == Exchange::Sum;
+    let is_sum = program.merge_strategy() == MergeStrategy::Sum;
     let cut = |lease: Range<u32>| {
-        if is_sum { vec![lease] } else { cover(lease, count).iter().map(|block| block.range(count)).collect() }
+        if is_sum { vec![lease] } else { covering_blocks(lease, count).iter().map(|block| block.range(count)).collect() }
     };
     let mut compute = |range: Range<u32>| {
         let indices = range.start as usize..range.end as usize;
@@ -104,26 +108,26 @@ fn compute_partials(
     leases.flat_map(cut).map(&mut compute).collect()
 }
 
-fn merge_encoded(program: &dyn Program, partials: Vec<(Range<u32>, Option<Vec<u8>>)>) -> Option<Partial> {
-    let merger = SharedMerger::new(partials.iter().map(|(range, _)| range.end).max().unwrap(), program.exchange());
+fn merge_encoded(program: &dyn DistributedProgram, partials: Vec<(Range<u32>, Option<Vec<u8>>)>) -> Option<ErasedPartial> {
+    let merger = SharedMerger::new(partials.iter().map(|(range, _)| range.end).max().unwrap(), program.merge_strategy());
     for (range, bytes) in partials {
-        merger.insert(range, bytes.map(|bytes| program.read(&bytes).unwrap()), |a, b| program.merge(a, b)).unwrap();
+        merger.insert(range, bytes.map(|bytes| program.decode_partial(&bytes).unwrap()), |a, b| program.merge(a, b)).unwrap();
     }
     merger.take_total().unwrap()
 }
 
 fn reduce_partitions(
-    program: &dyn Program,
-    chapters: &Chapters,
+    program: &dyn DistributedProgram,
+    chapters: &BroadcastVariables,
     plan: &ExchangePlan,
-    partials: Vec<(Range<u32>, Option<Partial>)>,
+    partials: Vec<(Range<u32>, Option<ErasedPartial>)>,
     caches: &mut BTreeMap<usize, ErasedOwnerCache>,
 ) -> Result<Vec<Option<Vec<u8>>>, LearnError> {
-    let exchanger = program.exchanger().unwrap();
+    let exchanger = program.as_reduce_scatter().unwrap();
     let mut pieces = vec![Vec::new(); plan.tasks.len()];
     for (range, partial) in partials {
         let mut split = partial.into_iter().flat_map(|partial| exchanger.split_partial(&plan.routing, partial).unwrap());
-        pieces.iter_mut().for_each(|own| own.push((range.clone(), split.next().flatten().map(Partial::into_bytes))));
+        pieces.iter_mut().for_each(|own| own.push((range.clone(), split.next().flatten().map(ErasedPartial::into_bytes))));
     }
     let mut results = Vec::new();
     for (partition, (task, pieces)) in plan.tasks.iter().zip(pieces).enumerate() {
@@ -137,16 +141,17 @@ fn reduce_partitions(
 
 const FEATURES: usize = 21;
 
-fn create_schema(classes: usize) -> Schema {
+fn create_schema(classes: usize) -> EncodedSchema {
     let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    let mut features: Vec<Feature> = (0..FEATURES).map(|j| Feature { name: format!("x{j}"), kind: numeric.clone() }).collect();
+    let mut features: Vec<EncodedFeature> =
+        (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: numeric.clone() }).collect();
     features[9].kind = FeatureKind::Slots { names: (0..300).map(|level| format!("level {level}")).collect() };
-    Schema { features, classes: (0..classes).map(|class| format!("class {class}")).collect() }
+    EncodedSchema { features, classes: (0..classes).map(|class| format!("class {class}")).collect() }
 }
 
 /// Shards of unequal sizes with ties, missing values, a constant column and more categories than bins.
 fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
-    let mut random = Lcg(77);
+    let mut random = MmixRng(77);
     let create = |(index, share): (u32, usize)| {
         let n = rows * share / 32;
         let mut values: Vec<Vec<f32>> =
@@ -156,21 +161,21 @@ fn generate_shards(rows: usize, classes: usize) -> Vec<EncodedShard> {
             (0..n).map(|row| ((score(row) * 1.3 + random.below(100) as f32 / 90.0) as usize % classes) as f64).collect();
         values[4].fill(1.0);
         values[17].iter_mut().step_by(9).for_each(|value| *value = f32::NAN);
-        let codes = Column::Code(values[9].iter().map(|&value| value as u32 % 300).collect());
-        let mut columns: Vec<Column> = values.into_iter().map(|column| Column::F32(column.into())).collect();
+        let codes = EncodedColumn::Code(values[9].iter().map(|&value| value as u32 % 300).collect());
+        let mut columns: Vec<EncodedColumn> = values.into_iter().map(|column| EncodedColumn::F32(column.into())).collect();
         columns[9] = codes;
         EncodedShard { index, rows: n, bounds: [0, n, n, n], columns, target: Some(target.into()), ..Default::default() }
     };
     (0..).zip([1, 9, 2, 6, 1, 8, 5]).map(create).collect()
 }
 
-fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn Program> {
+fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn DistributedProgram> {
     ProgramSpec { name: name.into(), params, schema: create_schema(classes) }.build().unwrap()
 }
 
 /// Asserts that runs with various numbers of owners, a changing number of owners, and lost caches all match a
 /// single-process run. Returns the number of steps aborted by lost caches.
-fn assert_same_trees(program: &dyn Program, shards: &[EncodedShard], name: &str) -> usize {
+fn assert_same_trees(program: &dyn DistributedProgram, shards: &[EncodedShard], name: &str) -> usize {
     let expected = run(program, shards).unwrap().to_string();
     for workers in [1, 3, 16] {
         let outcome = run_exchanged(program, shards, |_| workers, |_| false);
@@ -190,7 +195,7 @@ fn assert_same_trees(program: &dyn Program, shards: &[EncodedShard], name: &str)
 }
 
 #[test]
-fn owners_grow_the_trees_of_one_process() {
+fn reduce_scatter_grows_the_same_trees_as_one_process() {
     let cases = [
         ("gradient_boosting", 2, json!({"task": "binary", "trees": 2, "max_leaves": 90, "min_samples_leaf": 5})),
         (
@@ -213,12 +218,15 @@ fn owners_grow_the_trees_of_one_process() {
 #[test]
 fn owners_handle_wide_sums_several_ranges_and_small_limits() {
     let params = serde_json::from_value(json!({"objective": "binary", "trees": 1, "max_leaves": 24})).unwrap();
-    let mut boosting = from_params(&params, &create_schema(2), Level::detect()).unwrap();
+    let mut boosting = from_params(&params, &create_schema(2), SimdLevel::detect()).unwrap();
     // Sums over more than 65,536 rows use a wider representation.
-    assert_same_trees(&Erased(boosting.clone()), &generate_shards(150_000, 2), "many rows");
-    for limits in [Limits { range: 8, ..Limits::default() }, Limits { cells: 9_000, kept: 5_000, ..Limits::default() }] {
+    assert_same_trees(&ErasedAlgorithm(boosting.clone()), &generate_shards(150_000, 2), "many rows");
+    for limits in [
+        TreeBatchLimits { range: 8, ..TreeBatchLimits::default() },
+        TreeBatchLimits { cells: 9_000, cached_cells: 5_000, ..TreeBatchLimits::default() },
+    ] {
         boosting.settings.limits = limits;
-        assert_same_trees(&Erased(boosting.clone()), &generate_shards(9_000, 2), &format!("{limits:?}"));
+        assert_same_trees(&ErasedAlgorithm(boosting.clone()), &generate_shards(9_000, 2), &format!("{limits:?}"));
     }
 }
 
@@ -235,17 +243,17 @@ fn the_coordinator_receives_results_instead_of_histograms() {
 fn encoded_histograms_of_sampled_columns_do_not_depend_on_the_order_of_shards() {
     let program = build_program("gradient_boosting", json!({"task": "binary", "trees": 1, "colsample_bytree": 0.3}), 2);
     let shards = generate_shards(4_000, 2);
-    let (mut state, mut chapters) = (program.start().unwrap(), program.chapters());
+    let (mut state, mut chapters) = (program.start().unwrap(), program.new_broadcast_variables());
     loop {
-        let count = catch_up(program.as_ref(), &state, &mut chapters).unwrap();
-        let step = program.open(&chapters, count, &program.message(&state).unwrap()).unwrap();
+        let count = sync_broadcast_variables(program.as_ref(), &state, &mut chapters).unwrap();
+        let step = program.open_step(&chapters, count, &program.step_input(&state).unwrap()).unwrap();
         let [forward, backward] = [shards.iter().collect::<Vec<_>>(), shards.iter().rev().collect()].map(|order| {
             let mut total = None;
-            order.into_iter().for_each(|shard| step.accumulate(shard, &mut program.local(), &mut total).unwrap());
+            order.into_iter().for_each(|shard| step.accumulate(shard, &mut program.new_shard_state(), &mut total).unwrap());
             total.unwrap().into_bytes()
         });
         assert!(forward == backward, "the partials differ");
-        if program.update(&mut state, Some(program.read(&forward).unwrap())).unwrap() == Progress::Done {
+        if program.update(&mut state, Some(program.decode_partial(&forward).unwrap())).unwrap() == AlgorithmProgress::Done {
             break;
         }
     }

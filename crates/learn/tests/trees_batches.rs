@@ -6,32 +6,33 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::Lcg;
+use crate::common::MmixRng;
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::Progress;
+use sheaf_learn::algorithm::AlgorithmProgress;
 use sheaf_learn::algorithms::gradient_boosting::from_params;
-use sheaf_learn::kernels::Level;
-use sheaf_learn::program::{Erased, Local, Program, catch_up};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
-use sheaf_learn::trees::batch::Limits;
-use sheaf_learn::trees::boosting::Boosting;
-use sheaf_learn::trees::objective::{Objective, Shares};
-use sheaf_learn::trees::params::Growth;
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_learn::program::{DistributedProgram, ErasedAlgorithm, ErasedShardState, sync_broadcast_variables};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn::trees::batch::TreeBatchLimits;
+use sheaf_learn::trees::boosting::TreeBoosting;
+use sheaf_learn::trees::objective::{MulticlassBrierObjective, TreeObjective};
+use sheaf_learn::trees::params::GrowthPolicy;
 
 const ROWS: usize = 1_200;
 const FEATURES: usize = 52;
 const CLASSES: usize = 3;
 
-fn schema() -> Schema {
+fn schema() -> EncodedSchema {
     let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    let mut features: Vec<Feature> = (0..FEATURES).map(|j| Feature { name: format!("x{j}"), kind: numeric.clone() }).collect();
+    let mut features: Vec<EncodedFeature> =
+        (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: numeric.clone() }).collect();
     features[20].kind = FeatureKind::Slots { names: (0..6).map(|c| format!("level {c}")).collect() };
-    Schema { features, classes: (0..CLASSES).map(|c| format!("class {c}")).collect() }
+    EncodedSchema { features, classes: (0..CLASSES).map(|c| format!("class {c}")).collect() }
 }
 
 /// Generates shards whose class depends on features with distant indices, so that they fall in different ranges.
 fn shards() -> Vec<EncodedShard> {
-    let mut random = Lcg(31);
+    let mut random = MmixRng(31);
     let shard = |index: usize| {
         let n = 200;
         let mut columns: Vec<Vec<f32>> = vec![Vec::new(); FEATURES];
@@ -49,8 +50,8 @@ fn shards() -> Vec<EncodedShard> {
             });
             x.iter().zip(&mut columns).for_each(|(x, column)| column.push(*x));
         }
-        let kinds = Column::Code(columns[20].iter().map(|&x| x as u32 % 6).collect());
-        let mut columns: Vec<Column> = columns.into_iter().map(|x| Column::F32(x.into())).collect();
+        let kinds = EncodedColumn::Code(columns[20].iter().map(|&x| x as u32 % 6).collect());
+        let mut columns: Vec<EncodedColumn> = columns.into_iter().map(|x| EncodedColumn::F32(x.into())).collect();
         columns[20] = kinds;
         EncodedShard {
             index: index as u32,
@@ -64,57 +65,57 @@ fn shards() -> Vec<EncodedShard> {
     (0..ROWS / 200).map(shard).collect()
 }
 
-fn boosting(params: Value) -> Boosting {
+fn boosting(params: Value) -> TreeBoosting {
     let params: BTreeMap<String, Value> = serde_json::from_value(params).unwrap();
-    from_params(&params, &schema(), Level::detect()).unwrap()
+    from_params(&params, &schema(), SimdLevel::detect()).unwrap()
 }
 
 /// Like `boosting`, but configured as a forest.
-fn forest(params: Value, random_thresholds: bool) -> Boosting {
+fn forest(params: Value, random_thresholds: bool) -> TreeBoosting {
     let mut out = boosting(params);
-    out.objective = Objective::Shares(Shares { classes: CLASSES as u32 });
+    out.objective = TreeObjective::Shares(MulticlassBrierObjective { classes: CLASSES as u32 });
     out.settings.forest = true;
     out.settings.bootstrap = !random_thresholds;
     out.settings.random_thresholds = random_thresholds;
-    out.settings.growth = Growth::DepthWise;
+    out.settings.growth = GrowthPolicy::DepthWise;
     out.settings.learning_rate = 1.0;
     out
 }
 
 /// Returns the result and the number of steps. With `restart`, the state is serialized and reloaded before each step.
-fn fit(boosting: &Boosting, limits: Limits, shards: &[EncodedShard], restart: bool) -> (String, usize) {
+fn fit(boosting: &TreeBoosting, limits: TreeBatchLimits, shards: &[EncodedShard], restart: bool) -> (String, usize) {
     let mut boosting = boosting.clone();
     boosting.settings.limits = limits;
-    let program = Erased(boosting);
-    let (mut state, mut chapters) = (program.start().unwrap(), program.chapters());
-    let mut locals: Vec<Local> = shards.iter().map(|_| program.local()).collect();
+    let program = ErasedAlgorithm(boosting);
+    let (mut state, mut chapters) = (program.start().unwrap(), program.new_broadcast_variables());
+    let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     for steps in 1.. {
         if restart {
             state = program.load(&program.save(&state).unwrap()).unwrap();
         }
-        let message = program.message(&state).unwrap();
-        let count = catch_up(&program, &state, &mut chapters).unwrap();
-        let step = program.open(&chapters, count, &message).unwrap();
+        let message = program.step_input(&state).unwrap();
+        let count = sync_broadcast_variables(&program, &state, &mut chapters).unwrap();
+        let step = program.open_step(&chapters, count, &message).unwrap();
         let mut total = None;
         for (i, (shard, local)) in shards.iter().zip(&mut locals).enumerate() {
             if restart && (i + steps).is_multiple_of(4) {
-                *local = program.local();
+                *local = program.new_shard_state();
             }
             step.accumulate(shard, local, &mut total).unwrap();
         }
         drop(step);
         // Serialize the total, as if it came from another process.
-        let total = total.map(|t| program.read(&t.encode()).unwrap());
-        if program.update(&mut state, total).unwrap() == Progress::Done {
+        let total = total.map(|t| program.decode_partial(&t.encode()).unwrap());
+        if program.update(&mut state, total).unwrap() == AlgorithmProgress::Done {
             return (program.finish(state).unwrap().to_string(), steps);
         }
     }
     unreachable!("the loop returns when training is done")
 }
 
-fn cases() -> Vec<(&'static str, Boosting)> {
+fn cases() -> Vec<(&'static str, TreeBoosting)> {
     let leaf_wise = json!({"objective": "multiclass", "trees": 3, "max_leaves": 9, "min_samples_leaf": 5});
-    let drawn = json!({"objective": "multiclass", "trees": 2, "growth": "depth_wise", "max_depth": 4, "min_samples_leaf": 3,
+    let subsampled = json!({"objective": "multiclass", "trees": 2, "growth": "depth_wise", "max_depth": 4, "min_samples_leaf": 3,
         "subsample": 0.7, "colsample_bytree": 0.5, "colsample_bynode": 0.6, "class_weight": {"class 2": 2.5}, "seed": 4});
     let groups = json!({"objective": "multiclass", "trees": 2, "max_leaves": 6,
         "interactions": [["x1", "x17", "x20"], ["x40", "x20"], ["x2", "x3"]], "monotone": {"x1": 1}});
@@ -122,7 +123,7 @@ fn cases() -> Vec<(&'static str, Boosting)> {
         "colsample_bynode": 0.3, "seed": 9});
     vec![
         ("leaf-wise", boosting(leaf_wise)),
-        ("drawn", boosting(drawn)),
+        ("drawn", boosting(subsampled)),
         ("groups", boosting(groups)),
         ("random forest", forest(deep.clone(), false)),
         ("extra trees", forest(deep, true)),
@@ -133,25 +134,29 @@ fn cases() -> Vec<(&'static str, Boosting)> {
 #[ignore = "full tier"]
 fn limits_change_no_tree() {
     let shards = shards();
-    let usual = Limits::default();
+    let defaults = TreeBatchLimits::default();
     for (name, boosting) in cases() {
-        let (want, steps) = fit(&boosting, usual, &shards, false);
-        let check = |what: &str, limits: Limits, restart: bool| {
+        let (want, steps) = fit(&boosting, defaults, &shards, false);
+        let check = |what: &str, limits: TreeBatchLimits, restart: bool| {
             let (found, more) = fit(&boosting, limits, &shards, restart);
             assert!(found == want, "{name}: the trees differ with {what}");
             assert!(more >= steps, "{name}: {what} takes {more} steps where {steps} were enough");
             more
         };
-        let single = check("a tree at a time", Limits { trees: 1, ..usual }, false);
+        let single = check("a tree at a time", TreeBatchLimits { trees: 1, ..defaults }, false);
         assert!(single > steps + steps / 2, "{name}: {single} steps where a batch takes {steps}");
-        check("two trees at a time", Limits { trees: 2, ..usual }, true);
-        check("a histogram at a time", Limits { cells: 1, ..usual }, false);
-        check("some histograms at a time, none cached", Limits { cells: 400_000, kept: 0, ..usual }, false);
-        check("few histograms cached", Limits { kept: 60_000, ..usual }, true);
+        check("two trees at a time", TreeBatchLimits { trees: 2, ..defaults }, true);
+        check("a histogram at a time", TreeBatchLimits { cells: 1, ..defaults }, false);
+        check("some histograms at a time, none cached", TreeBatchLimits { cells: 400_000, cached_cells: 0, ..defaults }, false);
+        check("few histograms cached", TreeBatchLimits { cached_cells: 60_000, ..defaults }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
-            assert_eq!(sheaf_learn::trees::ranges::ranges(FEATURES, range).len(), count);
-            check("ranges", Limits { range, ..usual }, false);
-            check("ranges, restarts and few histograms", Limits { range, cells: 30_000, kept: 100_000, trees: 2, ..usual }, true);
+            assert_eq!(sheaf_learn::trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
+            check("ranges", TreeBatchLimits { range, ..defaults }, false);
+            check(
+                "ranges, restarts and few histograms",
+                TreeBatchLimits { range, cells: 30_000, cached_cells: 100_000, trees: 2, ..defaults },
+                true,
+            );
         }
     }
 }
@@ -159,7 +164,7 @@ fn limits_change_no_tree() {
 #[test]
 fn a_batch_takes_the_steps_of_one_tree() {
     let shards = shards();
-    let (_, many) = fit(&cases().remove(3).1, Limits::default(), &shards, false);
+    let (_, many) = fit(&cases().remove(3).1, TreeBatchLimits::default(), &shards, false);
     // The steps are the statistics pass, two for sampling the columns, the gradients, at most six tree levels, the
     // leaves and the losses.
     assert!(many <= 1 + 2 + 1 + 6 + 1 + 1, "{many}");

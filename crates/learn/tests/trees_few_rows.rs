@@ -6,7 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::contributions;
 
@@ -14,18 +14,18 @@ use crate::common;
 
 const FORESTS: [&str; 3] = ["random_forest", "extra_trees", "decision_tree"];
 
-fn schema(columns: &[Column]) -> Schema {
-    let kind = |column: &Column| match column {
-        Column::Code(codes) => {
+fn schema(columns: &[EncodedColumn]) -> EncodedSchema {
+    let kind = |column: &EncodedColumn| match column {
+        EncodedColumn::Code(codes) => {
             FeatureKind::Slots { names: (0..=*codes.iter().max().unwrap()).map(|c| format!("c{c}")).collect() }
         }
         _ => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
     };
-    let features = columns.iter().enumerate().map(|(j, column)| Feature { name: format!("x{j}"), kind: kind(column) });
-    Schema { features: features.collect(), classes: Vec::new() }
+    let features = columns.iter().enumerate().map(|(j, column)| EncodedFeature { name: format!("x{j}"), kind: kind(column) });
+    EncodedSchema { features: features.collect(), classes: Vec::new() }
 }
 
-fn shard(columns: Vec<Column>, target: Vec<f64>) -> EncodedShard {
+fn shard(columns: Vec<EncodedColumn>, target: Vec<f64>) -> EncodedShard {
     let rows = target.len();
     EncodedShard { rows, bounds: [0, rows, rows, rows], columns, target: Some(target.into()), ..Default::default() }
 }
@@ -42,13 +42,13 @@ fn scores(model: &TreeModel, shard: &EncodedShard) -> Vec<f64> {
 fn r2(model: &TreeModel, shard: &EncodedShard) -> f64 {
     let y = shard.target.as_deref().unwrap();
     let mean = y.iter().sum::<f64>() / y.len() as f64;
-    let left: f64 = scores(model, shard).iter().zip(y).map(|(p, y)| (p - y) * (p - y)).sum();
-    1.0 - left / y.iter().map(|y| (y - mean) * (y - mean)).sum::<f64>()
+    let residual_squares: f64 = scores(model, shard).iter().zip(y).map(|(p, y)| (p - y) * (p - y)).sum();
+    1.0 - residual_squares / y.iter().map(|y| (y - mean) * (y - mean)).sum::<f64>()
 }
 
 /// Returns 120 rows of six shops, where the shop determines the target.
 fn shops() -> EncodedShard {
-    shard(vec![Column::Code((0..120).map(|i| i % 6).collect())], (0..120).map(|i| f64::from(i % 6)).collect())
+    shard(vec![EncodedColumn::Code((0..120).map(|i| i % 6).collect())], (0..120).map(|i| f64::from(i % 6)).collect())
 }
 
 #[test]
@@ -60,11 +60,12 @@ fn twenty_rows_of_a_category_are_enough() {
         assert!(r2(&model, &shops) > 0.97, "{name}: {}", r2(&model, &shops));
         assert_eq!(result["warnings"], json!([]));
     }
-    let of = |rows: u32| fit("gradient_boosting", json!({"task": "regression", "min_data_per_group": rows}), &shops);
-    let (model, result) = of(100);
+    let fit_with_group_size =
+        |rows: u32| fit("gradient_boosting", json!({"task": "regression", "min_data_per_group": rows}), &shops);
+    let (model, result) = fit_with_group_size(100);
     let warning = result["warnings"][0].as_str().unwrap();
     assert!(r2(&model, &shops).abs() < 1e-9 && warning.contains("`min_data_per_group`"), "{warning}");
-    assert!(r2(&of(1).0, &shops) > 0.99);
+    assert!(r2(&fit_with_group_size(1).0, &shops) > 0.99);
 }
 
 #[test]
@@ -78,20 +79,20 @@ fn a_value_between_two_groups_belongs_to_the_nearer() {
         x.push((i % 101) as f32);
         y.push(50.0);
     }
-    let rows = shard(vec![Column::F32(group.into()), Column::F32(x.into())], y);
+    let rows = shard(vec![EncodedColumn::F32(group.into()), EncodedColumn::F32(x.into())], y);
     let (model, _) = fit("decision_tree", json!({"task": "regression"}), &rows);
-    let asked = [0.0f32, 10.0, 30.0, 49.0, 51.0, 70.0, 100.0];
-    let new = shard(vec![Column::F32(vec![0.0; 7].into()), Column::F32(asked.to_vec().into())], vec![0.0; 7]);
+    let queries = [0.0f32, 10.0, 30.0, 49.0, 51.0, 70.0, 100.0];
+    let new = shard(vec![EncodedColumn::F32(vec![0.0; 7].into()), EncodedColumn::F32(queries.to_vec().into())], vec![0.0; 7]);
     let found: Vec<f64> = scores(&model, &new).into_iter().map(f64::round).collect();
     assert_eq!(found, [0.0, 0.0, 0.0, 0.0, 10.0, 10.0, 10.0]);
 }
 
 #[test]
-fn seconds_of_a_minute_are_told_apart() {
+fn timestamps_one_second_apart_can_be_split() {
     let second = |i: u32| 1_750_000_000.0 + f64::from(i * 37 % 60);
     let time: Vec<f64> = (0..1_000).map(second).collect();
     let y = (0..1_000).map(|i| if second(i) >= 1_750_000_030.0 { 10.0 } else { 0.0 }).collect();
-    let rows = shard(vec![Column::F64(time.into())], y);
+    let rows = shard(vec![EncodedColumn::F64(time.into())], y);
     for name in ["decision_tree", "gradient_boosting"] {
         let (model, _) = fit(name, json!({"task": "regression"}), &rows);
         assert!(r2(&model, &rows) > 0.999, "{name}: {}", r2(&model, &rows));
@@ -105,9 +106,11 @@ fn seconds_of_a_minute_are_told_apart() {
 }
 
 #[test]
-fn leaves_of_three_rows_part_eight() {
-    let rows =
-        shard(vec![Column::F64((1..9).map(f64::from).collect())], (1..9).map(|i| if i > 4 { 10.0 } else { 0.0 }).collect());
+fn eight_rows_are_split_with_a_minimum_leaf_size_of_three() {
+    let rows = shard(
+        vec![EncodedColumn::F64((1..9).map(f64::from).collect())],
+        (1..9).map(|i| if i > 4 { 10.0 } else { 0.0 }).collect(),
+    );
     let (model, _) = fit("decision_tree", json!({"task": "regression", "min_samples_leaf": 3}), &rows);
     assert!(r2(&model, &rows) > 1.0 - 1e-9);
     let (_, result) = fit("gradient_boosting", json!({"task": "regression"}), &rows);
@@ -115,10 +118,10 @@ fn leaves_of_three_rows_part_eight() {
 }
 
 #[test]
-fn drawn_thresholds_are_even_among_values() {
+fn random_thresholds_are_uniform_in_value_not_in_rank() {
     // The gap between 0 and 1 is 1% of the value range, but half of the gaps between ranks.
     let x: Vec<f64> = (0..300).map(|i| [0.0, 1.0, 100.0][i % 3]).collect();
-    let rows = shard(vec![Column::F64(x.clone().into())], x);
+    let rows = shard(vec![EncodedColumn::F64(x.clone().into())], x);
     let (model, _) = fit("extra_trees", json!({"task": "regression", "trees": 2_000, "max_depth": 1}), &rows);
     let low = model.trees.iter().filter(|tree| tree.threshold[0] < 1.0).count();
     assert!((8..36).contains(&low), "{low} of 2000 trees");
@@ -130,7 +133,7 @@ fn contributions_start_from_the_mean_score() {
     let x: Vec<f64> = (0..2_000).map(|i| f64::from(i * 7_919 % 2_003)).collect();
     let y = x.iter().enumerate().map(|(i, x)| if *x > 1_800.0 && i % 4 > 0 { 1.0 } else { 0.0 }).collect();
     let weight: Vec<f64> = (0..2_000).map(|i| if i % 3 == 0 { 2.5 } else { 1.0 }).collect();
-    let plain = shard(vec![Column::F64(x.into())], y);
+    let plain = shard(vec![EncodedColumn::F64(x.into())], y);
     let weighted = EncodedShard { weight: Some(weight.clone().into()), ..plain.clone() };
     for (rows, weight) in [(&plain, vec![1.0; 2_000]), (&weighted, weight)] {
         for objective in ["binary", "poisson"] {

@@ -3,53 +3,62 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::{self, Lcg};
+use crate::common::{self, MmixRng};
 use serde_json::{Value, json};
-use sheaf_learn::kernels::Level;
+use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::importance::importance;
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::shap::{contributions, contributions_at};
-use sheaf_learn::trees::tree::Tree;
+use sheaf_learn::trees::tree::DecisionTree;
 
 const ROWS: usize = 4_000;
-const LEVELS: usize = 6;
+const CATEGORIES: usize = 6;
 
-fn schema() -> Schema {
-    let numeric = |name: &str| Feature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
-    let names = (0..LEVELS).map(|c| format!("level {c}")).collect();
-    let category = Feature { name: "c".into(), kind: FeatureKind::Slots { names } };
-    Schema { features: vec![numeric("a"), numeric("b"), numeric("d"), category], classes: Vec::new() }
+fn schema() -> EncodedSchema {
+    let numeric = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+    let names = (0..CATEGORIES).map(|c| format!("level {c}")).collect();
+    let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } };
+    EncodedSchema { features: vec![numeric("a"), numeric("b"), numeric("d"), category], classes: Vec::new() }
 }
 
 /// Generates shards whose target increases with `a` (plus noise), oscillates with `b`, depends on the category and is
 /// independent of `d`.
 fn shards(validation: bool) -> Vec<EncodedShard> {
-    let mut random = Lcg(5);
-    let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
+    let mut random = MmixRng(5);
+    let mut uniform = || f64::from(random.next()) / 4_294_967_296.0;
     let shard = |index: usize| {
         let n = 500;
         let train = if validation { 350 } else { n };
         let (mut a, mut b, mut d, mut c, mut y) = (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for _ in 0..n {
-            let (x, z, level) = (draw(), draw(), (draw() * (LEVELS as f64 + 0.5)) as u32);
+            let (x, z, category) = (uniform(), uniform(), (uniform() * (CATEGORIES as f64 + 0.5)) as u32);
             let wave = if ((z * 4.0) as u32).is_multiple_of(2) { 1.0 } else { -1.0 };
-            let missing = draw() < 0.1;
+            let missing = uniform() < 0.1;
             y.push(
-                2.0 * x + wave * x + [0.5, -1.0, 2.0, 0.0, 1.0, -2.0, 3.0][level as usize] + 1.5 * draw() + f64::from(missing),
+                2.0 * x
+                    + wave * x
+                    + [0.5, -1.0, 2.0, 0.0, 1.0, -2.0, 3.0][category as usize]
+                    + 1.5 * uniform()
+                    + f64::from(missing),
             );
             a.push(x);
             b.push(if missing { f64::NAN } else { z });
-            d.push(draw() as f32);
-            c.push(if level as usize == LEVELS { u32::MAX } else { level });
+            d.push(uniform() as f32);
+            c.push(if category as usize == CATEGORIES { u32::MAX } else { category });
         }
         EncodedShard {
             index: index as u32,
             rows: n,
             bounds: [0, train, n, n],
-            columns: vec![Column::F64(a.into()), Column::F64(b.into()), Column::F32(d.into()), Column::Code(c.into())],
+            columns: vec![
+                EncodedColumn::F64(a.into()),
+                EncodedColumn::F64(b.into()),
+                EncodedColumn::F32(d.into()),
+                EncodedColumn::Code(c.into()),
+            ],
             target: Some(y.into()),
             ..Default::default()
         }
@@ -68,12 +77,12 @@ fn fit_as(name: &str, params: Value, shards: &[EncodedShard]) -> (TreeModel, Val
 /// Returns a copy of a shard in which column `at` is set to `value` in every row.
 fn with_column(shard: &EncodedShard, at: usize, value: f64) -> EncodedShard {
     let mut out = shard.clone();
-    out.columns[at] = Column::F64(vec![value; shard.rows].into());
+    out.columns[at] = EncodedColumn::F64(vec![value; shard.rows].into());
     out
 }
 
 #[test]
-fn contributions_add_up_and_are_those_of_the_definition() {
+fn contributions_add_up_and_match_brute_force_shapley_values() {
     let shards = shards(false);
     let (model, _) = fit(json!({"objective": "squared_error", "trees": 6, "max_leaves": 12}), &shards);
     let (schema, shard) = (schema(), &shards[1]);
@@ -82,12 +91,12 @@ fn contributions_add_up_and_are_those_of_the_definition() {
     let found = contributions(&model, &schema, shard, rows.clone());
     let width = schema.features.len() + 1;
     for (i, score) in scores.iter().enumerate() {
-        let own = &found[i * width..(i + 1) * width];
-        assert!((own.iter().sum::<f64>() - score).abs() < 1e-9, "row {i}: {own:?} {score}");
+        let row_contributions = &found[i * width..(i + 1) * width];
+        assert!((row_contributions.iter().sum::<f64>() - score).abs() < 1e-9, "row {i}: {row_contributions:?} {score}");
     }
     for row in [3, 17, 44] {
-        let own = &found[(row - 3) * width..(row - 2) * width];
-        for (feature, value) in own[..width - 1].iter().enumerate() {
+        let row_contributions = &found[(row - 3) * width..(row - 2) * width];
+        for (feature, value) in row_contributions[..width - 1].iter().enumerate() {
             let want: f64 = model.trees.iter().map(|tree| shapley(tree, shard, row, feature, width - 1)).sum();
             assert!((value - want).abs() < 1e-9, "row {row}, feature {feature}: {value} {want}");
         }
@@ -105,27 +114,27 @@ fn contributions_depend_on_their_row_alone() {
     let (schema, shard) = (schema(), &shards[2]);
     let width = schema.features.len() + 1;
     let bits = |values: Vec<f64>| values.into_iter().map(f64::to_bits).collect::<Vec<_>>();
-    let whole = contributions(&model, &schema, shard, 0..shard.rows);
+    let full_batch = contributions(&model, &schema, shard, 0..shard.rows);
     let scores = model.scores(&schema, shard, 0..shard.rows, model.trees.len());
-    for (own, score) in whole.chunks(width).zip(scores) {
-        assert!((own.iter().sum::<f64>() - score).abs() < 1e-10, "{own:?} {score}");
+    for (row_contributions, score) in full_batch.chunks(width).zip(scores) {
+        assert!((row_contributions.iter().sum::<f64>() - score).abs() < 1e-10, "{row_contributions:?} {score}");
     }
-    let whole = bits(whole);
-    for level in Level::available() {
+    let full_batch = bits(full_batch);
+    for level in SimdLevel::available() {
         for rows in [0..shard.rows, 0..1, 17..18, 30..333, 499..500, 7..7] {
             let found = bits(contributions_at(level, &model, &schema, shard, rows.clone()));
-            assert!(found == whole[rows.start * width..rows.end * width], "{} {rows:?}", level.name());
+            assert!(found == full_batch[rows.start * width..rows.end * width], "{} {rows:?}", level.name());
         }
     }
 }
 
 #[test]
-fn contributions_of_many_classes_add_up_for_each() {
+fn multiclass_contributions_add_up_for_each_class() {
     let mut shards = shards(false);
     for shard in &mut shards {
         shard.target = shard.target.as_ref().map(|y| y.iter().map(|y| (y.clamp(0.0, 2.9)).floor()).collect());
     }
-    let schema = Schema { classes: ["low", "middle", "high"].map(String::from).to_vec(), ..schema() };
+    let schema = EncodedSchema { classes: ["low", "middle", "high"].map(String::from).to_vec(), ..schema() };
     let params = json!({"objective": "multiclass", "trees": 5, "max_leaves": 12});
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema.clone() };
     let result = run(spec.build().unwrap().as_ref(), &shards).unwrap();
@@ -135,18 +144,18 @@ fn contributions_of_many_classes_add_up_for_each() {
     let scores = model.scores(&schema, shard, 5..105, model.trees.len());
     let found = contributions(&model, &schema, shard, 5..105);
     assert_eq!(found.len(), 100 * 3 * width);
-    for (own, score) in found.chunks(width).zip(&scores) {
-        assert!((own.iter().sum::<f64>() - score).abs() < 1e-10, "{own:?} {score}");
+    for (class_contributions, score) in found.chunks(width).zip(&scores) {
+        assert!((class_contributions.iter().sum::<f64>() - score).abs() < 1e-10, "{class_contributions:?} {score}");
     }
-    for (output, own) in found[..3 * width].chunks(width).enumerate() {
+    for (output, class_contributions) in found[..3 * width].chunks(width).enumerate() {
         let trees = || model.trees.iter().skip(output).step_by(3);
         let want: f64 = trees().map(|tree| shapley(tree, shard, 5, 0, width - 1)).sum();
-        assert!((own[0] - want).abs() < 1e-9, "class {output}: {} {want}", own[0]);
+        assert!((class_contributions[0] - want).abs() < 1e-9, "class {output}: {} {want}", class_contributions[0]);
     }
 }
 
 /// Computes a Shapley value by brute force over all subsets of the other features.
-fn shapley(tree: &Tree, shard: &EncodedShard, row: usize, feature: usize, features: usize) -> f64 {
+fn shapley(tree: &DecisionTree, shard: &EncodedShard, row: usize, feature: usize, features: usize) -> f64 {
     let factorial = |n: usize| (1..=n).map(|x| x as f64).product::<f64>();
     let mut out = 0.0;
     for known in 0..1u32 << features {
@@ -162,42 +171,43 @@ fn shapley(tree: &Tree, shard: &EncodedShard, row: usize, feature: usize, featur
 
 /// Returns a tree's expected value when only the features in the bit set `known` are given. Splits on other features
 /// average both children, weighted by cover.
-fn expected(tree: &Tree, child: i32, shard: &EncodedShard, row: usize, known: u32) -> f64 {
+fn expected(tree: &DecisionTree, child: i32, shard: &EncodedShard, row: usize, known: u32) -> f64 {
     let Ok(split) = usize::try_from(child) else { return tree.value[!child as usize] };
     let cover = |c: i32| usize::try_from(c).map_or_else(|_| tree.leaf_cover[!c as usize], |s| tree.cover[s]);
     let (left, right) = (tree.left[split], tree.right[split]);
-    let of = |c: i32| expected(tree, c, shard, row, known);
+    let child_value = |c: i32| expected(tree, c, shard, row, known);
     if known >> tree.feature[split] & 1 == 0 {
-        return (of(left) * cover(left) + of(right) * cover(right)) / tree.cover[split];
+        return (child_value(left) * cover(left) + child_value(right) * cover(right)) / tree.cover[split];
     }
-    let goes = match &shard.columns[tree.feature[split] as usize] {
-        Column::Code(x) if x[row] == u32::MAX => tree.missing_left[split],
-        Column::Code(x) => tree.slots[split].contains(&x[row]),
+    let goes_left = match &shard.columns[tree.feature[split] as usize] {
+        EncodedColumn::Code(x) if x[row] == u32::MAX => tree.missing_left[split],
+        EncodedColumn::Code(x) => tree.slots[split].contains(&x[row]),
         column => {
             let x = column.number(row).unwrap();
             if x.is_nan() { tree.missing_left[split] } else { x <= tree.threshold[split] }
         }
     };
-    of(if goes { left } else { right })
+    child_value(if goes_left { left } else { right })
 }
 
 #[test]
-fn stages_leaves_and_importances_belong_together() {
+fn staged_scores_leaves_and_importances_are_consistent() {
     let shards = shards(false);
     let (model, result) = fit(json!({"objective": "squared_error", "trees": 20}), &shards);
     let (schema, shard) = (schema(), &shards[0]);
     let leaves = model.leaves(&schema, shard, 0..100);
-    let staged = model.staged(&schema, shard, 0..100);
+    let staged = model.staged_scores(&schema, shard, 0..100);
     for trees in [0, 1, 7, 20] {
         let scores = model.scores(&schema, shard, 0..100, trees);
         for row in 0..100 {
-            let own: f64 = (0..trees).fold(model.base[0], |sum, t| sum + model.trees[t].value[leaves[row * 20 + t] as usize]);
-            assert_eq!(scores[row].to_bits(), own.to_bits());
+            let leaf_sum: f64 =
+                (0..trees).fold(model.base[0], |sum, t| sum + model.trees[t].value[leaves[row * 20 + t] as usize]);
+            assert_eq!(scores[row].to_bits(), leaf_sum.to_bits());
             assert_eq!(scores[row].to_bits(), staged[row * 21 + trees].to_bits());
         }
     }
     let importance = importance(&model, 4);
-    let splits: usize = model.trees.iter().map(Tree::splits).sum();
+    let splits: usize = model.trees.iter().map(DecisionTree::splits).sum();
     assert_eq!(importance.iter().map(|i| i.splits).sum::<u64>(), splits as u64);
     assert!(importance[2].gain < 0.1 * importance[3].gain && importance[2].gain < 0.1 * importance[0].gain, "{importance:?}");
     for tree in &model.trees {
@@ -214,18 +224,18 @@ fn a_prediction_depends_on_its_row_alone() {
     let shards = shards(false);
     let (model, _) = fit(json!({"objective": "squared_error", "trees": 10}), &shards);
     let (schema, shard) = (schema(), &shards[2]);
-    let whole = model.scores(&schema, shard, 0..500, 10);
+    let full_batch = model.scores(&schema, shard, 0..500, 10);
     for batch in [1, 7, 64, 100] {
         let parts = (0..500).step_by(batch).flat_map(|at| model.scores(&schema, shard, at..500.min(at + batch), 10));
-        assert!(parts.zip(&whole).all(|(a, b)| a.to_bits() == b.to_bits()), "{batch}");
+        assert!(parts.zip(&full_batch).all(|(a, b)| a.to_bits() == b.to_bits()), "{batch}");
     }
 }
 
 #[test]
-fn monotone_predictions_never_fall() {
+fn monotone_constraints_hold() {
     let shards = shards(false);
     let plain = fit(json!({"objective": "squared_error", "trees": 40}), &shards).0;
-    let bound = fit(json!({"objective": "squared_error", "trees": 40, "monotone": {"a": 1, "d": -1}}), &shards).0;
+    let constrained = fit(json!({"objective": "squared_error", "trees": 40, "monotone": {"a": 1, "d": -1}}), &shards).0;
     let falls = |model: &TreeModel, at: usize, sign: f64| {
         let mut last = vec![f64::NEG_INFINITY; 500];
         let mut falls = 0;
@@ -238,15 +248,15 @@ fn monotone_predictions_never_fall() {
         falls
     };
     assert!(falls(&plain, 0, 1.0) > 0 && falls(&plain, 2, -1.0) > 0);
-    assert_eq!((falls(&bound, 0, 1.0), falls(&bound, 2, -1.0)), (0, 0));
+    assert_eq!((falls(&constrained, 0, 1.0), falls(&constrained, 2, -1.0)), (0, 0));
 }
 
 #[test]
-fn interactions_stay_in_their_groups() {
+fn interaction_constraints_hold() {
     let params = json!({"objective": "squared_error", "trees": 10, "interactions": [["a", "b"], ["b", "d"], ["c"]]});
     let (model, _) = fit(params, &shards(false));
     let groups: [&[u32]; 3] = [&[0, 1], &[1, 2], &[3]];
-    fn check(tree: &Tree, child: i32, used: &[u32], groups: &[&[u32]]) {
+    fn check(tree: &DecisionTree, child: i32, used: &[u32], groups: &[&[u32]]) {
         let Ok(split) = usize::try_from(child) else { return };
         let used = [used, &[tree.feature[split]]].concat();
         assert!(groups.iter().any(|g| used.iter().all(|u| g.contains(u))), "{used:?}");
@@ -257,7 +267,7 @@ fn interactions_stay_in_their_groups() {
 }
 
 #[test]
-fn early_stopping_keeps_the_best() {
+fn early_stopping_keeps_the_best_iteration() {
     let shards = shards(true);
     let params = json!({"objective": "squared_error", "trees": 400, "learning_rate": 0.3, "early_stopping": {"rounds": 10}});
     let (model, result) = fit(params, &shards);
@@ -276,7 +286,7 @@ fn early_stopping_keeps_the_best() {
 }
 
 #[test]
-fn validation_rows_that_no_tree_fits_are_told_of() {
+fn warns_if_no_tree_improves_the_validation_loss() {
     let mut shards = shards(true);
     let train: Vec<f64> = shards.iter().flat_map(|s| s.target.as_ref().unwrap()[..s.bounds[1]].to_vec()).collect();
     let mean = train.iter().sum::<f64>() / train.len() as f64;
@@ -287,11 +297,11 @@ fn validation_rows_that_no_tree_fits_are_told_of() {
     let (model, result) = fit(json!({"objective": "squared_error", "trees": 30, "early_stopping": {"rounds": 3}}), &shards);
     assert_eq!(model.trees.len(), 0);
     let warnings = result["warnings"].to_string();
-    assert!(warnings.contains("no tree makes the loss of the validation rows less"), "{warnings}");
+    assert!(warnings.contains("no tree reduced the validation loss"), "{warnings}");
 }
 
 #[test]
-fn losses_are_those_of_the_model() {
+fn reported_losses_match_the_model() {
     let shards = shards(true);
     let (model, result) = fit(json!({"objective": "squared_error", "trees": 15, "subsample": 0.6, "seed": 3}), &shards);
     let (mut loss, mut rows) = ([0.0; 2], [0.0; 2]);
@@ -313,13 +323,13 @@ fn losses_are_those_of_the_model() {
 #[test]
 fn rare_categories_share_a_bin_and_unknown_ones_go_with_missing() {
     let mut wide = shards(false);
-    let mut random = Lcg(9);
+    let mut random = MmixRng(9);
     let names: Vec<String> = (0..400).map(|c| format!("level {c}")).collect();
     for shard in &mut wide {
         let codes: Vec<u32> =
             (0..shard.rows).map(|_| if random.below(2) == 0 { random.below(5) } else { random.below(400) }).collect();
         shard.target = Some(codes.iter().map(|c| f64::from(*c % 5) + f64::from(random.below(10)) * 0.01).collect());
-        shard.columns[3] = Column::Code(codes.into());
+        shard.columns[3] = EncodedColumn::Code(codes.into());
     }
     let mut schema = schema();
     schema.features[3].kind = FeatureKind::Slots { names };
@@ -327,7 +337,7 @@ fn rare_categories_share_a_bin_and_unknown_ones_go_with_missing() {
     let (model, _) = common::fit("gradient_boosting", params, &schema, &wide);
     let score = |code: u32| {
         let mut shard = wide[0].clone();
-        shard.columns[3] = Column::Code(vec![code; shard.rows].into());
+        shard.columns[3] = EncodedColumn::Code(vec![code; shard.rows].into());
         model.predict(&schema, &shard, 0..1)[0]
     };
     for code in 0..5 {
@@ -339,14 +349,14 @@ fn rare_categories_share_a_bin_and_unknown_ones_go_with_missing() {
 /// With more categories than bins, additional binned columns distinguish them, but the model still refers to the
 /// original feature.
 #[test]
-fn many_categories_are_told_apart() {
+fn more_categories_than_bins_are_distinguished() {
     const COUNT: u32 = 250;
     let mut wide = shards(false);
-    let mut random = Lcg(10);
+    let mut random = MmixRng(10);
     for shard in &mut wide {
         let codes: Vec<u32> = (0..shard.rows).map(|_| random.below(COUNT)).collect();
         shard.target = Some(codes.iter().map(|c| f64::from(c * 37 % 3)).collect());
-        shard.columns[3] = Column::Code(codes.into());
+        shard.columns[3] = EncodedColumn::Code(codes.into());
     }
     let mut schema = schema();
     schema.features[3].kind = FeatureKind::Slots { names: (0..COUNT).map(|c| format!("level {c}")).collect() };
@@ -374,41 +384,44 @@ fn many_categories_are_told_apart() {
 }
 
 #[test]
-fn parameters_say_what_is_wrong() {
+fn invalid_parameters_give_clear_errors() {
     let check = |params: Value, expected: &str| {
         let spec = ProgramSpec { name: "gradient_boosting".into(), params: params.clone(), schema: schema() };
         let text = spec.build().map_or_else(|e| e.to_string(), |_| "fine".into());
         assert!(text.contains(expected), "{params}: {text}");
     };
-    check(json!({}), "say `task` (regression, binary, multiclass, ranking) or `objective`");
+    check(json!({}), "either `task` (regression, binary, multiclass, ranking) or `objective`");
     check(json!({"task": "regression"}), "fine");
-    check(json!({"task": "binary", "objective": "poisson"}), "do not fit");
+    check(json!({"task": "binary", "objective": "poisson"}), "are incompatible");
     check(json!({"task": "regression", "objective": "poisson"}), "fine");
     check(json!({"objective": "cauchy"}), "one of squared_error, binary, multiclass, absolute");
-    check(json!({"task": "regression", "n_estimators": 5}), "the name here is `trees`");
-    check(json!({"task": "regression", "num_leaves": 5}), "the name here is `max_leaves`");
+    check(json!({"task": "regression", "n_estimators": 5}), "use `trees` instead");
+    check(json!({"task": "regression", "num_leaves": 5}), "use `max_leaves` instead");
     check(json!({"task": "regression", "max_bins": 256}), "from 2 to 255");
-    check(json!({"task": "regression", "subsample": 0}), "above 0, at most 1");
+    check(json!({"task": "regression", "subsample": 0}), "above 0 and at most 1");
     check(json!({"task": "regression", "monotone": {"zz": 1}}), "there is no feature `zz`; features are a, b, d, c");
     check(json!({"task": "regression", "interactions": [["a", "cc"]]}), "there is no feature `cc`; did you mean `c`?");
     check(json!({"task": "regression", "monotone": {"c": 1}}), "has no order");
-    check(json!({"task": "regression", "class_weight": "balanced"}), "only `binary` and `multiclass` have classes");
+    check(json!({"task": "regression", "class_weight": "balanced"}), "class weights apply only to `binary` and `multiclass`");
     check(json!({"task": "regression", "early_stopping": true}), "{rounds:");
     check(json!({"objective": "quantile", "probability": 1.0}), "between 0 and 1");
-    check(json!({"objective": "absolute", "monotone": {"a": 1}}), "leaves are quantiles");
+    check(json!({"objective": "absolute", "monotone": {"a": 1}}), "leaf values are quantiles");
     check(json!({"objective": "absolute", "monotone": {"a": 0}}), "fine");
     check(json!({"task": "regression", "boosting": "dart", "drop_rate": 0.2, "max_drop": 3, "skip_drop": 0}), "fine");
     check(json!({"task": "regression", "boosting": "goss"}), "one of gbdt, dart");
-    check(json!({"task": "regression", "skip_drop": 0.1}), "`skip_drop` belongs to `boosting: dart`");
+    check(json!({"task": "regression", "skip_drop": 0.1}), "`skip_drop` requires `boosting: dart`");
     check(json!({"task": "regression", "boosting": "dart", "drop_rate": 1.5}), "a number from 0 to 1");
     check(json!({"task": "regression", "boosting": "dart", "trees": 5001}), "at most 5000");
-    check(json!({"task": "regression", "boosting": "dart", "early_stopping": {"rounds": 5}}), "not with `boosting: dart`");
-    check(json!({"task": "regression", "warm_start": "m@1"}), "was not read before");
-    check(json!({"task": "regression", "warm_start": {"linear": 1}}), "is damaged");
+    check(
+        json!({"task": "regression", "boosting": "dart", "early_stopping": {"rounds": 5}}),
+        "not supported with `boosting: dart`",
+    );
+    check(json!({"task": "regression", "warm_start": "m@1"}), "was not loaded before");
+    check(json!({"task": "regression", "warm_start": {"linear": 1}}), "is corrupt");
 }
 
 #[test]
-fn boosting_goes_on_from_a_model() {
+fn warm_start_continues_boosting() {
     let shards = shards(true);
     let losses = |result: &Value, name: &str| -> Vec<f64> {
         result[name].as_array().unwrap().iter().map(|loss| loss.as_f64().unwrap()).collect()
@@ -418,7 +431,7 @@ fn boosting_goes_on_from_a_model() {
             json!({"objective": objective, "trees": trees, "max_leaves": 9, "subsample": 0.7, "colsample_bytree": 0.7,
                 "colsample_bynode": 0.9, "seed": 8})
         };
-        let (whole, at_once) = fit(params(30), &shards);
+        let (uninterrupted, uninterrupted_result) = fit(params(30), &shards);
         let (first, half) = fit(params(12), &shards);
         let mut more = params(18);
         more["warm_start"] = half["model"].clone();
@@ -426,10 +439,10 @@ fn boosting_goes_on_from_a_model() {
         assert_eq!((both.trees.len(), later["iterations"].as_u64()), (30, Some(30)));
         assert_eq!((both.base.clone(), &both.trees[..12]), (first.base.clone(), &first.trees[..]));
         for name in ["train_loss", "validation_loss"] {
-            let (want, before, found) = (losses(&at_once, name), losses(&half, name), losses(&later, name));
+            let (want, before, found) = (losses(&uninterrupted_result, name), losses(&half, name), losses(&later, name));
             assert_eq!((&found[..], found[0]), (&want[12..], before[12]), "the losses continue from those of the initial model");
         }
-        assert_eq!(both, whole, "the model equals that of an uninterrupted run");
+        assert_eq!(both, uninterrupted, "the model equals that of an uninterrupted run");
         // The reported losses must match the model's predictions.
         let row = |shard: &EncodedShard, row: usize| {
             (both.scores(&schema(), shard, row..row + 1, 30)[0], shard.target.as_ref().unwrap()[row])
@@ -445,18 +458,18 @@ fn boosting_goes_on_from_a_model() {
         more["min_samples_leaf"] = json!(1);
         let (stopped, result) = fit(more, &shards);
         assert!(stopped.trees.len() >= 12 && stopped.trees.len() < 30, "{}", stopped.trees.len());
-        let said = result["warnings"].to_string().contains("no new tree makes the model better");
-        assert_eq!(said, stopped.trees.len() == 12, "{}", result["warnings"]);
+        let warned = result["warnings"].to_string().contains("no new tree improved the model");
+        assert_eq!(warned, stopped.trees.len() == 12, "{}", result["warnings"]);
     }
     let mut other = json!({"objective": "poisson", "trees": 2});
     other["warm_start"] = fit(json!({"objective": "squared_error", "trees": 1}), &shards).1["model"].clone();
     let spec = ProgramSpec { name: "gradient_boosting".into(), params: other, schema: schema() };
     let error = spec.build().map(drop).unwrap_err().to_string();
-    assert!(error.contains("another objective"), "{error}");
+    assert!(error.contains("a different objective"), "{error}");
 }
 
 #[test]
-fn dropped_trees_come_back_with_less_weight() {
+fn dart_scales_down_dropped_trees() {
     let shards = shards(true);
     for objective in ["squared_error", "absolute"] {
         let params = json!({"objective": objective, "trees": 25, "max_leaves": 9, "learning_rate": 0.5, "boosting": "dart",
@@ -465,8 +478,11 @@ fn dropped_trees_come_back_with_less_weight() {
         let mut plain = params.as_object().unwrap().clone();
         ["boosting", "drop_rate", "skip_drop"].iter().for_each(|name| drop(plain.remove(*name)));
         let (undropped, _) = fit(Value::Object(plain), &shards);
-        let largest = |t: &Tree| t.value.iter().fold(0.0, |a: f64, b| a.max(b.abs()));
-        assert!(largest(&model.trees[0]) < largest(&undropped.trees[0]), "the first tree should have been dropped in some rounds");
+        let largest = |t: &DecisionTree| t.value.iter().fold(0.0, |a: f64, b| a.max(b.abs()));
+        assert!(
+            largest(&model.trees[0]) < largest(&undropped.trees[0]),
+            "the first tree should have been dropped in some rounds"
+        );
         assert_eq!(model.trees[0].feature, undropped.trees[0].feature);
         // The losses refer to the full model, although the gradients came from a subset of its trees.
         let row = |shard: &EncodedShard, row: usize| {
@@ -513,10 +529,10 @@ fn forests_take_the_mean_of_their_trees() {
 }
 
 #[test]
-fn a_tree_does_not_split_what_is_pure() {
+fn a_tree_does_not_split_pure_nodes() {
     let mut shards = shards(false);
     for shard in &mut shards {
-        let Column::F64(x) = &shard.columns[0] else { panic!("expected a numeric column") };
+        let EncodedColumn::F64(x) = &shard.columns[0] else { panic!("expected a numeric column") };
         shard.target = Some(x.iter().map(|&x| f64::from(x > 0.5)).collect());
     }
     let (model, _) = fit_as("decision_tree", json!({"task": "binary", "max_bins": 200}), &shards);
@@ -526,13 +542,13 @@ fn a_tree_does_not_split_what_is_pure() {
     assert!(
         tree.value.iter().filter(|&&v| (model.base[0] + v).abs() < 1e-6 || (model.base[0] + v - 1.0).abs() < 1e-6).count() >= 2
     );
-    let odd = tree.leaf_rows.iter().zip(&tree.value).filter(|(rows, _)| **rows > 100);
-    assert!(odd.count() == 2, "{tree:?}");
+    let large_leaves = tree.leaf_rows.iter().zip(&tree.value).filter(|(rows, _)| **rows > 100);
+    assert!(large_leaves.count() == 2, "{tree:?}");
 }
 
 /// Large batches use the SIMD traversal, and must match the row-by-row traversal.
 #[test]
-fn many_rows_at_once_have_the_scores_of_each_alone() {
+fn batch_scores_match_row_by_row_scores() {
     let (mut schema, mut shards) = (schema(), shards(false));
     schema.features.pop();
     shards.iter_mut().for_each(|shard| shard.columns.truncate(3));
@@ -542,13 +558,13 @@ fn many_rows_at_once_have_the_scores_of_each_alone() {
         assert_eq!(model.trees[0].leaves(), leaves);
         let thresholds = model.trees.iter().flat_map(|tree| &tree.threshold).flat_map(|t| [*t, t.next_up()]).take(600);
         let values: Vec<f64> = thresholds.chain([f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 1e300, -0.0]).collect();
-        let (rows, mut random) = (2_500, Lcg(3));
-        let mut column = || Column::F64((0..rows).map(|_| values[random.next() as usize % values.len()]).collect());
+        let (rows, mut random) = (2_500, MmixRng(3));
+        let mut column = || EncodedColumn::F64((0..rows).map(|_| values[random.next() as usize % values.len()]).collect());
         let columns = vec![column(), column(), column()];
         let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
         for outputs in [1, 3] {
             model.base.resize(outputs, 0.5);
-            let staged = model.staged(&schema, &shard, 3..rows);
+            let staged = model.staged_scores(&schema, &shard, 3..rows);
             let alone: Vec<f64> = staged.chunks(30 + outputs).flat_map(|row| &row[30..]).copied().collect();
             assert!(model.scores(&schema, &shard, 3..rows, 30) == alone, "{leaves} leaves, {outputs} outputs");
         }

@@ -6,18 +6,18 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::common::Lcg;
+use crate::common::MmixRng;
 use serde_json::json;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
-use sheaf_learn::trees::tree::Tree;
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+use sheaf_learn::trees::tree::DecisionTree;
 
 const ROWS: usize = 700;
 const FEATURES: usize = 5;
-const RATE: f64 = 0.5;
+const LEARNING_RATE: f64 = 0.5;
 const L2: f64 = 1.0;
-const LEAST: usize = 10;
+const MIN_SAMPLES_LEAF: usize = 10;
 
 struct Rows {
     x: Vec<[f64; FEATURES]>,
@@ -27,7 +27,7 @@ struct Rows {
 /// Generates rows with few distinct values, so that the gains of different splits differ clearly. Some values are
 /// missing.
 fn rows() -> Rows {
-    let mut random = Lcg(77);
+    let mut random = MmixRng(77);
     let (mut x, mut y) = (Vec::new(), Vec::new());
     for i in 0..ROWS {
         let mut row = [0.0; FEATURES];
@@ -48,13 +48,13 @@ enum Node {
     Leaf(f64),
 }
 
-fn worth(rows: &[usize], gradients: &[f64]) -> f64 {
+fn leaf_gain(rows: &[usize], gradients: &[f64]) -> f64 {
     let g: f64 = rows.iter().map(|&i| gradients[i]).sum();
     g * g / (rows.len() as f64 + L2)
 }
 
 fn grow(data: &Rows, gradients: &[f64], rows: &[usize], depth: usize) -> Node {
-    let value = || -RATE * rows.iter().map(|&i| gradients[i]).sum::<f64>() / (rows.len() as f64 + L2);
+    let value = || -LEARNING_RATE * rows.iter().map(|&i| gradients[i]).sum::<f64>() / (rows.len() as f64 + L2);
     if depth == 0 {
         return Node::Leaf(value());
     }
@@ -68,28 +68,28 @@ fn grow(data: &Rows, gradients: &[f64], rows: &[usize], depth: usize) -> Node {
         if has_missing {
             thresholds.push(f64::from(f32::MAX));
         }
-        let own = || rows.iter().map(|&i| data.x[i][feature]);
+        let node_values = || rows.iter().map(|&i| data.x[i][feature]);
         let is_middle = |threshold: f64| {
-            let low = own().filter(|x| *x <= threshold).fold(f64::NEG_INFINITY, f64::max);
-            let high = own().filter(|x| *x > threshold).fold(f64::INFINITY, f64::min);
-            let alike = thresholds.iter().copied().filter(|t| (low..high).contains(t));
-            let off = |t: f64| (t - (low + high) / 2.0).abs();
+            let low = node_values().filter(|x| *x <= threshold).fold(f64::NEG_INFINITY, f64::max);
+            let high = node_values().filter(|x| *x > threshold).fold(f64::INFINITY, f64::min);
+            let equivalent = thresholds.iter().copied().filter(|t| (low..high).contains(t));
+            let distance_to_middle = |t: f64| (t - (low + high) / 2.0).abs();
             match high < f64::INFINITY {
-                true => alike.min_by(|a, b| off(*a).total_cmp(&off(*b))) == Some(threshold),
+                true => equivalent.min_by(|a, b| distance_to_middle(*a).total_cmp(&distance_to_middle(*b))) == Some(threshold),
                 false => threshold == f64::from(f32::MAX),
             }
         };
         for missing_left in [false, true] {
             for &threshold in thresholds.iter().filter(|t| is_middle(**t)) {
-                let goes = |i: usize| {
+                let goes_left = |i: usize| {
                     let x = data.x[i][feature];
                     if x.is_nan() { missing_left } else { x <= threshold }
                 };
-                let (left, right): (Vec<usize>, Vec<usize>) = rows.iter().partition(|&&i| goes(i));
-                if left.len() < LEAST || right.len() < LEAST || (missing_left && !has_missing) {
+                let (left, right): (Vec<usize>, Vec<usize>) = rows.iter().partition(|&&i| goes_left(i));
+                if left.len() < MIN_SAMPLES_LEAF || right.len() < MIN_SAMPLES_LEAF || (missing_left && !has_missing) {
                     continue;
                 }
-                let gain = worth(&left, gradients) + worth(&right, gradients) - worth(rows, gradients);
+                let gain = leaf_gain(&left, gradients) + leaf_gain(&right, gradients) - leaf_gain(rows, gradients);
                 // The implementation rounds gradients, so it cannot resolve smaller differences in gain.
                 if gain > best.0 * (1.0 + 1e-6) {
                     let missing_left = if has_missing { missing_left } else { left.len() >= right.len() };
@@ -115,37 +115,37 @@ impl Node {
         match self {
             Node::Leaf(value) => *value,
             Node::Split { feature, threshold, missing_left, left, right } => {
-                let goes = if x[*feature].is_nan() { *missing_left } else { x[*feature] <= *threshold };
-                if goes { left.predict(x) } else { right.predict(x) }
+                let goes_left = if x[*feature].is_nan() { *missing_left } else { x[*feature] <= *threshold };
+                if goes_left { left.predict(x) } else { right.predict(x) }
             }
         }
     }
 
     /// Asserts that a model's tree has the same splits and leaf values as this one.
-    fn check(&self, tree: &Tree, child: i32, place: &str) {
+    fn assert_matches(&self, tree: &DecisionTree, child: i32, path: &str) {
         match (self, usize::try_from(child)) {
             (Node::Leaf(value), Err(_)) => {
                 let found = tree.value[!child as usize];
-                assert!((value - found).abs() < 1e-4, "{place}: {value} {found}");
+                assert!((value - found).abs() < 1e-4, "{path}: {value} {found}");
             }
             (Node::Split { feature, threshold, missing_left, left, right }, Ok(i)) => {
                 let found = (tree.feature[i] as usize, tree.threshold[i], tree.missing_left[i]);
-                assert_eq!(found, (*feature, *threshold, *missing_left), "{place}");
-                left.check(tree, tree.left[i], &format!("{place}l"));
-                right.check(tree, tree.right[i], &format!("{place}r"));
+                assert_eq!(found, (*feature, *threshold, *missing_left), "{path}");
+                left.assert_matches(tree, tree.left[i], &format!("{path}l"));
+                right.assert_matches(tree, tree.right[i], &format!("{path}r"));
             }
-            _ => panic!("{place}: one tree has a leaf where the other has a split"),
+            _ => panic!("{path}: one tree has a leaf where the other has a split"),
         }
     }
 }
 
 #[test]
-fn trees_are_those_of_the_definition() {
+fn trees_match_the_naive_implementation() {
     let data = rows();
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-    let features = (0..FEATURES).map(|j| Feature { name: format!("x{j}"), kind: kind.clone() }).collect();
-    let schema = Schema { features, classes: Vec::new() };
-    let column = |j: usize, from: usize, to: usize| Column::F64(data.x[from..to].iter().map(|x| x[j]).collect());
+    let features = (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: kind.clone() }).collect();
+    let schema = EncodedSchema { features, classes: Vec::new() };
+    let column = |j: usize, from: usize, to: usize| EncodedColumn::F64(data.x[from..to].iter().map(|x| x[j]).collect());
     let shards: Vec<EncodedShard> = (0..ROWS)
         .step_by(64)
         .enumerate()
@@ -162,7 +162,7 @@ fn trees_are_those_of_the_definition() {
         })
         .collect();
     let params = json!({"objective": "squared_error", "trees": 4, "growth": "depth_wise", "max_depth": 3,
-        "learning_rate": RATE, "l2": L2, "min_samples_leaf": LEAST});
+        "learning_rate": LEARNING_RATE, "l2": L2, "min_samples_leaf": MIN_SAMPLES_LEAF});
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema.clone() };
     let result = run(spec.build().unwrap().as_ref(), &shards).unwrap();
     let model: Model = serde_json::from_value(result["model"].clone()).unwrap();
@@ -176,7 +176,7 @@ fn trees_are_those_of_the_definition() {
         let gradients: Vec<f64> = scores.iter().zip(&data.y).map(|(s, y)| s - y).collect();
         let all: Vec<usize> = (0..ROWS).collect();
         let naive = grow(&data, &gradients, &all, 3);
-        naive.check(tree, if tree.splits() == 0 { -1 } else { 0 }, &format!("tree {t} "));
+        naive.assert_matches(tree, if tree.splits() == 0 { -1 } else { 0 }, &format!("tree {t} "));
         scores.iter_mut().zip(&data.x).for_each(|(s, x)| *s += naive.predict(x));
     }
     let found = shards.iter().flat_map(|s| model.predict(&schema, s, 0..s.rows));

@@ -18,49 +18,50 @@ use datafusion::physical_expr::EquivalenceProperties;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::sink::Placing;
+use sheaf_dataflow::sink::RowOrdering;
 
-use sheaf_dataflow::physical::unary::unknown;
 use sheaf_dataflow::sink;
-use sheaf_dataflow::unary;
+use sheaf_sql::physical::unary::unknown_partitioning;
+use sheaf_sql::unary;
 
 /// Name of the column that holds the bucket.
-pub(super) const BUCKET: &str = "__bucket";
+pub(super) const BUCKET_COLUMN: &str = "__bucket";
 
 /// Specifies how rows are assigned to buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Buckets {
+pub(super) struct BucketSpec {
     /// The columns that determine the canonical order of rows.
-    pub(super) by: Placing,
+    pub(super) by: RowOrdering,
     /// Number of hash bits that form the bucket number, from 0 to 16.
     pub(super) bits: u32,
     /// The buckets that are already committed and must be skipped, in ascending order.
     pub(super) done: Vec<u32>,
 }
 
-impl Buckets {
+impl BucketSpec {
     /// Converts a batch to canonical form, appends the bucket column, and drops the rows of committed buckets.
     fn assign(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-        let rows = sink::canonical(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
-        let rows = rows.map_err(external)?;
-        let places = if self.bits == 0 { vec![0; rows.num_rows()] } else { self.by.buckets(&rows).map_err(external)? };
-        let bucket = |place: u128| place.checked_shr(128 - self.bits).unwrap_or(0) as u32;
-        let buckets: UInt32Array = places.into_iter().map(bucket).collect::<Vec<u32>>().into();
+        let rows = sink::canonicalize_batch(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
+        let rows = rows.map_err(external_error)?;
+        let hashes =
+            if self.bits == 0 { vec![0; rows.num_rows()] } else { self.by.bucket_hashes(&rows).map_err(external_error)? };
+        let bucket = |hash: u128| hash.checked_shr(128 - self.bits).unwrap_or(0) as u32;
+        let buckets: UInt32Array = hashes.into_iter().map(bucket).collect::<Vec<u32>>().into();
         let mut columns: Vec<ArrayRef> = rows.columns().to_vec();
-        let wanted: Option<BooleanArray> =
+        let keep: Option<BooleanArray> =
             (!self.done.is_empty()).then(|| buckets.values().iter().map(|b| Some(self.done.binary_search(b).is_err())).collect());
         columns.push(Arc::new(buckets));
         let all = RecordBatch::try_new(Arc::clone(schema), columns)?;
-        Ok(match wanted {
-            Some(wanted) => filter_record_batch(&all, &wanted)?,
+        Ok(match keep {
+            Some(keep) => filter_record_batch(&all, &keep)?,
             None => all,
         })
     }
 }
 
 /// Wraps an error as a [`DataFusionError`].
-pub(super) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+pub(super) fn external_error(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
@@ -68,22 +69,22 @@ pub(super) fn external(error: impl std::error::Error + Send + Sync + 'static) ->
 #[derive(Debug)]
 pub(super) struct BucketExec {
     input: Arc<dyn ExecutionPlan>,
-    buckets: Buckets,
+    buckets: BucketSpec,
     schema: SchemaRef,
     properties: Arc<PlanProperties>,
 }
 
 impl BucketExec {
-    pub(super) fn try_new(input: Arc<dyn ExecutionPlan>, buckets: Buckets) -> Result<Self> {
+    pub(super) fn try_new(input: Arc<dyn ExecutionPlan>, buckets: BucketSpec) -> Result<Self> {
         let mut fields: Vec<Field> = input.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
         if fields.is_empty() {
             return Err(DataFusionError::Plan("the query returns no columns".to_owned()));
         }
-        fields.push(Field::new(BUCKET, DataType::UInt32, false));
+        fields.push(Field::new(BUCKET_COLUMN, DataType::UInt32, false));
         let schema = Arc::new(Schema::new(fields));
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(Arc::clone(&schema)),
-            unknown(&input),
+            unknown_partitioning(&input),
             input.properties().emission_type,
             input.properties().boundedness,
         ));
@@ -94,7 +95,7 @@ impl BucketExec {
         Self::try_new(input, self.buckets.clone())
     }
 
-    pub(super) fn buckets(&self) -> &Buckets {
+    pub(super) fn buckets(&self) -> &BucketSpec {
         &self.buckets
     }
 }
@@ -124,17 +125,17 @@ impl ExecutionPlan for BucketExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;
-        Ok(Box::pin(Assigned { input, buckets: self.buckets.clone(), schema: Arc::clone(&self.schema) }))
+        Ok(Box::pin(BucketStream { input, buckets: self.buckets.clone(), schema: Arc::clone(&self.schema) }))
     }
 }
 
-struct Assigned {
+struct BucketStream {
     input: SendableRecordBatchStream,
-    buckets: Buckets,
+    buckets: BucketSpec,
     schema: SchemaRef,
 }
 
-impl Stream for Assigned {
+impl Stream for BucketStream {
     type Item = Result<RecordBatch>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -144,7 +145,7 @@ impl Stream for Assigned {
     }
 }
 
-impl RecordBatchStream for Assigned {
+impl RecordBatchStream for BucketStream {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }

@@ -17,27 +17,27 @@ use datafusion_proto::physical_plan::{
 };
 use datafusion_proto::protobuf::PhysicalPlanNode;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::blocking::run_blocking;
-use sheaf_dataflow::functions::kept::{self, Kept};
-use sheaf_dataflow::physical::{BeyondExec, UnionInTurnExec, WholeExec};
-use sheaf_dataflow::scan::rows::{arrived, carried};
-use sheaf_dataflow::sql::bundles::{BatchLayout, BundleExec};
-use sheaf_job::Format;
+use sheaf_job::TableFormat;
+use sheaf_sql::blocking::run_blocking;
+use sheaf_sql::physical::{RequireSinglePartitionExec, ResetEquivalencesExec, SequentialUnionExec};
+use sheaf_sql::scan::row_source::{from_serializable_scan, to_serializable_scan};
+use sheaf_sql::sql::bundles::{BatchLayout, BundleExec};
+use sheaf_sql::workarounds::window_ignore_nulls::{self, FlaggedWindowFunc};
 
-use super::bucket::{BucketExec, Buckets};
-use super::deep_plans::PieceConverter;
-use super::shards::{ShardsExec, Writing};
-use super::travel;
+use super::bucket::{BucketExec, BucketSpec};
+use super::shard_writer::{ShardWriterOptions, ShardsExec};
+use crate::workarounds::deep_plans::PieceConverter;
+use crate::workarounds::plan_roundtrip_check;
 
 /// The magic prefix of Sheaf's payloads. No protobuf message starts with these bytes.
-const MARK: &[u8] = b"\xff\xffsheaf:";
+const MAGIC_PREFIX: &[u8] = b"\xff\xffsheaf:";
 
 /// The serialized form of a custom operator, without its inputs.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Node {
-    Bucket(Buckets),
-    Shards(Writing),
+enum EncodedOperator {
+    Bucket(BucketSpec),
+    Shards(ShardWriterOptions),
     /// A single-partition requirement that matters only for planning. It is decoded as just its input.
     Whole,
     /// A wrapper that hides the incorrect ordering or constant-column properties that its input reports.
@@ -46,27 +46,27 @@ enum Node {
     InTurn,
     /// A scan of a row-oriented file format. The JSON is followed by an equivalent Arrow file scan, which DataFusion
     /// can serialize.
-    Rows(Format),
+    Rows(TableFormat),
     /// Bundles the columns of a wide table, or expands them.
     Bundle(BatchLayout),
 }
 
 /// Separates the JSON line from the payload that follows it.
-const BEHIND: u8 = b'\n';
+const PAYLOAD_SEPARATOR: u8 = b'\n';
 
 /// Extends Ballista's physical plan codec with Sheaf's operators and window functions.
 #[derive(Debug, Default)]
-pub(super) struct Codec {
+pub(super) struct SheafPhysicalCodec {
     inner: BallistaPhysicalExtensionCodec,
     /// The context in which stages are decoded for the round-trip check before they are sent. `None` disables the
     /// check.
-    reading: Option<Arc<TaskContext>>,
+    roundtrip_context: Option<Arc<TaskContext>>,
 }
 
-impl Codec {
+impl SheafPhysicalCodec {
     /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.
-    pub(super) fn checking(session: &SessionContext) -> Self {
-        Self { reading: Some(session.task_ctx()), ..Self::default() }
+    pub(super) fn with_roundtrip_check(session: &SessionContext) -> Self {
+        Self { roundtrip_context: Some(session.task_ctx()), ..Self::default() }
     }
 
     /// Encodes the root of a stage, after checking that its inputs survive the round trip.
@@ -81,7 +81,10 @@ impl Codec {
         let mut inputs = Vec::new();
         for input in root.children() {
             let sent = pieces.execution_plan_to_proto(input, self)?;
-            travel::same(input, &pieces.proto_to_execution_plan(&sent, &PhysicalPlanDecodeContext::new(context, self))?)?;
+            plan_roundtrip_check::check_roundtrip(
+                input,
+                &pieces.proto_to_execution_plan(&sent, &PhysicalPlanDecodeContext::new(context, self))?,
+            )?;
             inputs.push(sent);
         }
         let mut payload = Vec::new();
@@ -91,7 +94,7 @@ impl Codec {
     }
 }
 
-impl PhysicalExtensionCodec for Codec {
+impl PhysicalExtensionCodec for SheafPhysicalCodec {
     fn try_decode(
         &self,
         buf: &[u8],
@@ -99,28 +102,33 @@ impl PhysicalExtensionCodec for Codec {
         ctx: &TaskContext,
         converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Some(node) = buf.strip_prefix(MARK) else { return self.inner.try_decode(buf, inputs, ctx, converter) };
-        let (line, behind) = node.split_at(node.iter().position(|byte| *byte == BEHIND).unwrap_or(node.len()));
-        let node: Node = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
-        if let Node::Rows(format) = node {
-            let carrier = PhysicalPlanNode::try_decode(&behind[1.min(behind.len())..])?;
+        let Some(node) = buf.strip_prefix(MAGIC_PREFIX) else { return self.inner.try_decode(buf, inputs, ctx, converter) };
+        let (line, payload) = node.split_at(node.iter().position(|byte| *byte == PAYLOAD_SEPARATOR).unwrap_or(node.len()));
+        let node: EncodedOperator = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
+        if let EncodedOperator::Rows(format) = node {
+            let carrier = PhysicalPlanNode::try_decode(&payload[1.min(payload.len())..])?;
             let scan = converter.proto_to_execution_plan(&carrier, &PhysicalPlanDecodeContext::new(ctx, self))?;
-            return arrived(scan.as_ref(), format);
+            return from_serializable_scan(scan.as_ref(), format);
         }
-        if let Node::InTurn = node {
-            return Ok(Arc::new(UnionInTurnExec::try_new(inputs.to_vec())?));
+        if let EncodedOperator::InTurn = node {
+            return Ok(Arc::new(SequentialUnionExec::try_new(inputs.to_vec())?));
         }
         let [input] = inputs else {
-            return Err(DataFusionError::Internal(format!("a Sheaf operator was decoded with {} inputs instead of one", inputs.len())));
+            return Err(DataFusionError::Internal(format!(
+                "a Sheaf operator was decoded with {} inputs instead of one",
+                inputs.len()
+            )));
         };
         let input = Arc::clone(input);
         Ok(match node {
-            Node::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
-            Node::Shards(writing) => Arc::new(ShardsExec::new(input, writing)),
-            Node::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
-            Node::Whole => input,
-            Node::Beyond => Arc::new(BeyondExec::new(input)?),
-            Node::Rows(_) | Node::InTurn => return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned())),
+            EncodedOperator::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
+            EncodedOperator::Shards(writing) => Arc::new(ShardsExec::new(input, writing)),
+            EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
+            EncodedOperator::Whole => input,
+            EncodedOperator::Beyond => Arc::new(ResetEquivalencesExec::new(input)?),
+            EncodedOperator::Rows(_) | EncodedOperator::InTurn => {
+                return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned()));
+            }
         })
     }
 
@@ -130,32 +138,33 @@ impl PhysicalExtensionCodec for Codec {
         buf: &mut Vec<u8>,
         converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        let ours = if let Some(bucket) = node.downcast_ref::<BucketExec>() {
-            Node::Bucket(bucket.buckets().clone())
+        let encoded = if let Some(bucket) = node.downcast_ref::<BucketExec>() {
+            EncodedOperator::Bucket(bucket.buckets().clone())
         } else if let Some(shards) = node.downcast_ref::<ShardsExec>() {
-            Node::Shards(shards.writing().clone())
+            EncodedOperator::Shards(shards.options().clone())
         } else if let Some(bundle) = node.downcast_ref::<BundleExec>() {
-            Node::Bundle(bundle.layout().clone())
-        } else if node.is::<WholeExec>() {
-            Node::Whole
-        } else if node.is::<BeyondExec>() {
-            Node::Beyond
-        } else if node.is::<UnionInTurnExec>() {
-            Node::InTurn
-        } else if let Some((format, carrier)) = carried(node.as_ref()) {
-            buf.extend_from_slice(MARK);
-            serde_json::to_writer(&mut *buf, &Node::Rows(format)).map_err(|e| DataFusionError::External(Box::new(e)))?;
-            buf.push(BEHIND);
+            EncodedOperator::Bundle(bundle.layout().clone())
+        } else if node.is::<RequireSinglePartitionExec>() {
+            EncodedOperator::Whole
+        } else if node.is::<ResetEquivalencesExec>() {
+            EncodedOperator::Beyond
+        } else if node.is::<SequentialUnionExec>() {
+            EncodedOperator::InTurn
+        } else if let Some((format, carrier)) = to_serializable_scan(node.as_ref()) {
+            buf.extend_from_slice(MAGIC_PREFIX);
+            serde_json::to_writer(&mut *buf, &EncodedOperator::Rows(format))
+                .map_err(|e| DataFusionError::External(Box::new(e)))?;
+            buf.push(PAYLOAD_SEPARATOR);
             return converter.execution_plan_to_proto(&carrier, self)?.try_encode(buf);
         } else {
             let stage = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
-            return match self.reading.as_ref().filter(|_| stage) {
+            return match self.roundtrip_context.as_ref().filter(|_| stage) {
                 Some(context) => run_blocking(|| self.encode_stage(node, buf, converter, context)),
                 None => self.inner.try_encode(node, buf, converter),
             };
         };
-        buf.extend_from_slice(MARK);
-        serde_json::to_writer(buf, &ours).map_err(|e| DataFusionError::External(Box::new(e)))
+        buf.extend_from_slice(MAGIC_PREFIX);
+        serde_json::to_writer(buf, &encoded).map_err(|e| DataFusionError::External(Box::new(e)))
     }
 
     fn try_decode_udf(&self, name: &str, buf: &[u8]) -> Result<Arc<ScalarUDF>> {
@@ -175,14 +184,15 @@ impl PhysicalExtensionCodec for Codec {
     }
 
     fn try_decode_udwf(&self, name: &str, buf: &[u8]) -> Result<Arc<WindowUDF>> {
-        let Some(ways) = buf.strip_prefix(MARK) else { return self.inner.try_decode_udwf(name, buf) };
-        let ways = serde_json::from_slice(ways).map_err(|e| DataFusionError::External(Box::new(e)))?;
-        kept::named(name, ways).ok_or_else(|| DataFusionError::Internal(format!("unknown window function `{name}`")))
+        let Some(options) = buf.strip_prefix(MAGIC_PREFIX) else { return self.inner.try_decode_udwf(name, buf) };
+        let options = serde_json::from_slice(options).map_err(|e| DataFusionError::External(Box::new(e)))?;
+        window_ignore_nulls::from_name_and_flags(name, options)
+            .ok_or_else(|| DataFusionError::Internal(format!("unknown window function `{name}`")))
     }
 
     fn try_encode_udwf(&self, node: &WindowUDF, buf: &mut Vec<u8>) -> Result<()> {
-        let Some(kept) = node.inner().downcast_ref::<Kept>() else { return self.inner.try_encode_udwf(node, buf) };
-        buf.extend_from_slice(MARK);
-        serde_json::to_writer(buf, &kept.ways()).map_err(|e| DataFusionError::External(Box::new(e)))
+        let Some(kept) = node.inner().downcast_ref::<FlaggedWindowFunc>() else { return self.inner.try_encode_udwf(node, buf) };
+        buf.extend_from_slice(MAGIC_PREFIX);
+        serde_json::to_writer(buf, &kept.flags()).map_err(|e| DataFusionError::External(Box::new(e)))
     }
 }

@@ -5,19 +5,21 @@
 
 use std::sync::Arc;
 
+use super::{QueryWorker, joins};
 use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
-use sheaf_dataflow::physical::QuerySettings;
-use sheaf_dataflow::session::{UNCHECKED_NULLS, create_session};
-use sheaf_dataflow::stores::Stores;
-use sheaf_dataflow::{optimizer, types};
+use sheaf_formats::types;
+use sheaf_sql::optimizer;
+use sheaf_sql::physical::QuerySettings;
+use sheaf_sql::session::{SKIP_AGGREGATE_SCHEMA_CHECK, create_session};
+use sheaf_storage::stores::StoreRegistry;
 
-use super::codec::Codec;
-use super::settled::Settled;
+use super::codec::SheafPhysicalCodec;
 use super::task_memory::{MemoryMode, task_bytes};
-use super::{Member, blocks, joins};
-use crate::tuning::Tuning;
+use crate::shuffle::partition_count;
+use crate::tuning::QueryTuning;
+use crate::workarounds::broadcast_join_fallback::BroadcastJoinFallback;
 
 /// Maximum size in bytes of a gRPC message between the scheduler, executors and result readers.
 pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
@@ -26,30 +28,30 @@ const BROADCAST_BYTES: usize = 10 << 20;
 
 /// Maximum number of bytes of shuffle output that a task buffers before writing. Below this, it buffers 2 MiB per
 /// partition.
-const EXCHANGE_BYTES: usize = 32 << 20;
+const MAX_SHUFFLE_BUFFER_BYTES: usize = 32 << 20;
 /// Minimum task memory in bytes for hash joins and large shuffle batches. Below it, rows that the memory pool does not
 /// track are significant.
-const AMPLE_BYTES: usize = 256 << 20;
+const LARGE_TASK_BYTES: usize = 256 << 20;
 
 /// The Ballista setting that selects the compression codec of shuffle data.
-const CODEC: &str = "ballista.shuffle.compression.codec";
+const SHUFFLE_CODEC_KEY: &str = "ballista.shuffle.compression.codec";
 /// Minimum size in bytes of a query's input files for its replicated shuffle data to be compressed.
-const PACKED_BYTES: u64 = 16 << 20;
+const MIN_COMPRESSED_INPUT_BYTES: u64 = 16 << 20;
 
-impl Tuning {
+impl QueryTuning {
     /// Returns the settings with which a query is planned first. `partitions` overrides the automatic number.
-    pub(super) fn new(members: &[Member], mode: MemoryMode, partitions: Option<usize>, copies: Option<String>) -> Self {
-        let partitions = partitions.unwrap_or_else(|| blocks::initial_partitions(members, mode));
-        Self { partitions, task_bytes: task_bytes(members), mode, copies }
+    pub(super) fn new(members: &[QueryWorker], mode: MemoryMode, partitions: Option<usize>, copies: Option<String>) -> Self {
+        let partitions = partitions.unwrap_or_else(|| partition_count::initial_partitions(members, mode));
+        Self { partitions, task_bytes: task_bytes(members), mode, replica_dir: copies }
     }
 }
 
 /// Returns the base configuration that planners, the scheduler and executors share, without per-query settings.
-pub(super) fn base() -> SessionConfig {
+pub(super) fn base_config() -> SessionConfig {
     let mut config = SessionConfig::new_with_ballista()
         .with_information_schema(false)
         .with_option_extension(QuerySettings::default())
-        .with_ballista_physical_extension_codec(Arc::new(Codec::default()))
+        .with_ballista_physical_extension_codec(Arc::new(SheafPhysicalCodec::default()))
         // Disabled: in Ballista 55.0.0 adaptive planning duplicates the rows of a UNION ALL, and its rule for
         // coalescing small partitions panics on some plans, which takes down the scheduler.
         .with_ballista_adaptive_query_planner(false)
@@ -60,7 +62,7 @@ pub(super) fn base() -> SessionConfig {
     // Work stealing is on by default, but here it would make a task read files that belong to other tasks.
     options.execution.enable_file_stream_work_stealing = false;
     options.sql_parser.enable_ident_normalization = false;
-    options.execution.skip_physical_aggregate_schema_check = UNCHECKED_NULLS;
+    options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
     config
         .set_usize("ballista.client.io_retries_times", 2)
         .set_usize("ballista.client.io_retry_wait_time_ms", 200)
@@ -69,21 +71,21 @@ pub(super) fn base() -> SessionConfig {
 }
 
 /// Returns the session configuration for one query.
-pub(super) fn of(tuning: &Tuning) -> SessionConfig {
-    let hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= AMPLE_BYTES;
+pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
+    let hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= LARGE_TASK_BYTES;
     let broadcast = BROADCAST_BYTES.min(tuning.task_bytes / 16);
-    let run_bytes = EXCHANGE_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
-    let mut config = base()
+    let run_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
+    let mut config = base_config()
         .with_target_partitions(tuning.partitions)
         // The shuffle buffer is not counted in the task's memory pool. Runs of this size can be sorted within a core's
         // cache, and the operating system concatenates them.
         .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", run_bytes.min(tuning.task_bytes / 4))
-        .set_usize("ballista.shuffle.sort_based.batch_size", exchange_rows(tuning.task_bytes))
+        .set_usize("ballista.shuffle.sort_based.batch_size", shuffle_batch_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
         .set_bool("datafusion.optimizer.prefer_hash_join", hash_joins)
         // Compression costs more than it saves on a local disk and a fast network.
-        .set_str(CODEC, "none")
+        .set_str(SHUFFLE_CODEC_KEY, "none")
         .with_ballista_broadcast_join_threshold_bytes(broadcast)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast);
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
@@ -92,10 +94,10 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
     config.options_mut().execution.perfect_hash_join_min_key_density = 0.04;
     config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
-        settings.copies = tuning.copies.clone().unwrap_or_default();
+        settings.copies = tuning.replica_dir.clone().unwrap_or_default();
         settings.build_bytes = if hash_joins { tuning.task_bytes / 4 } else { 0 };
         // Blocks vary around their planned size.
-        settings.block_bytes = 2 * blocks::block_bytes(tuning.task_bytes);
+        settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;
     }
     config
@@ -103,13 +105,13 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
 
 /// Like [`query_config`], for a query whose shuffle data is replicated: enables LZ4 compression unless the input of
 /// `bytes` bytes is small.
-pub(super) fn packed(tuning: &Tuning, bytes: u64) -> SessionConfig {
-    of(tuning).set_str(CODEC, if bytes >= PACKED_BYTES { "lz4" } else { "none" })
+pub(super) fn replicated_query_config(tuning: &QueryTuning, bytes: u64) -> SessionConfig {
+    query_config(tuning).set_str(SHUFFLE_CODEC_KEY, if bytes >= MIN_COMPRESSED_INPUT_BYTES { "lz4" } else { "none" })
 }
 
 /// Returns the number of rows per shuffle batch. Larger batches have less overhead.
-fn exchange_rows(task_bytes: usize) -> usize {
-    let batches = if task_bytes >= AMPLE_BYTES { 4 } else { 1 };
+fn shuffle_batch_rows(task_bytes: usize) -> usize {
+    let batches = if task_bytes >= LARGE_TASK_BYTES { 4 } else { 1 };
     batches * batch_rows(task_bytes)
 }
 
@@ -125,11 +127,11 @@ fn batch_rows(task_bytes: usize) -> usize {
 
 /// Returns Sheaf's standard SQL session over `stores`, with the optimizer rules for distributed execution and the
 /// current time fixed at `now_ns`.
-pub(super) fn state(stores: &Stores, config: SessionConfig, now_ns: i64) -> SessionState {
+pub(super) fn session_state(stores: &StoreRegistry, config: SessionConfig, now_ns: i64) -> SessionState {
     SessionStateBuilder::new_from_existing(create_session(stores, now_ns).state())
         .with_config(config)
-        .with_optimizer_rules(optimizer::exact(ballista_core::optimizer::ballista_default_optimizer_rules()))
-        .with_physical_optimizer_rules(vec![Arc::new(Settled(joins::distributed_rules()))])
+        .with_optimizer_rules(optimizer::guard_rules(ballista_core::optimizer::ballista_default_optimizer_rules()))
+        .with_physical_optimizer_rules(vec![Arc::new(BroadcastJoinFallback(joins::distributed_rules()))])
         .build()
 }
 
@@ -139,10 +141,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_of_ours_reach_a_task() {
-        let tuning =
-            Tuning { partitions: 3, task_bytes: 1 << 20, mode: MemoryMode::Exclusive, copies: Some("/store/copies".to_owned()) };
-        let task = base().update_from_key_value_pair(&of(&tuning).to_key_value_pairs());
+    fn custom_settings_reach_a_task() {
+        let tuning = QueryTuning {
+            partitions: 3,
+            task_bytes: 1 << 20,
+            mode: MemoryMode::Exclusive,
+            replica_dir: Some("/store/copies".to_owned()),
+        };
+        let task = base_config().update_from_key_value_pair(&query_config(&tuning).to_key_value_pairs());
         assert_eq!(task.options().extensions.get::<QuerySettings>().unwrap().copies, "/store/copies");
         assert!(task.options().extensions.get::<QuerySettings>().unwrap().exclusive);
         assert_eq!(task.target_partitions(), 3);
@@ -152,8 +158,8 @@ mod tests {
 
     /// If Ballista renamed the rule that splits sums, Sheaf would silently stop replacing it.
     #[test]
-    fn sums_stay_exact_beside_distinct_ones() {
-        let rules = optimizer::exact(ballista_core::optimizer::ballista_default_optimizer_rules());
+    fn the_rule_that_keeps_sums_exact_with_distinct_aggregates_is_installed() {
+        let rules = optimizer::guard_rules(ballista_core::optimizer::ballista_default_optimizer_rules());
         assert_eq!(rules.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct")).count(), 1);
     }
 }

@@ -13,7 +13,7 @@ use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
-use sheaf_dataflow::physical::{UnionInTurnExec, built_bytes, row_bytes};
+use sheaf_sql::physical::{SequentialUnionExec, estimate_output_bytes, estimate_row_bytes};
 
 /// The assumed number of output rows per input row of `unnest`.
 const UNNEST_FACTOR: usize = 32;
@@ -23,7 +23,7 @@ pub(super) fn scanned_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
     let mut bytes = 0usize;
     plan.apply(|node| {
         if node.children().is_empty() {
-            bytes = bytes.saturating_add(built_bytes(node.as_ref())?);
+            bytes = bytes.saturating_add(estimate_output_bytes(node.as_ref())?);
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -44,9 +44,9 @@ pub(super) fn peak_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
     let (mut scanned, mut largest) = (0usize, 0usize);
     for node in nodes.iter().rev() {
         let inputs = stack.split_off(stack.len() - node.children().len());
-        let known = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
-        let rows = known.unwrap_or_else(|| guess_rows(node.as_ref(), &inputs));
-        let bytes = rows.saturating_mul(row_bytes(node.as_ref()).max(1));
+        let reported = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
+        let rows = reported.unwrap_or_else(|| guess_rows(node.as_ref(), &inputs));
+        let bytes = rows.saturating_mul(estimate_row_bytes(node.as_ref()).max(1));
         if inputs.is_empty() {
             scanned = scanned.saturating_add(bytes.max(variable_width_file_bytes(node.as_ref())));
         }
@@ -61,7 +61,7 @@ fn guess_rows(node: &dyn ExecutionPlan, inputs: &[usize]) -> usize {
     match inputs {
         [] => usize::MAX,
         [rows] if node.is::<UnnestExec>() => rows.saturating_mul(UNNEST_FACTOR),
-        _ if node.is::<UnionExec>() || node.is::<InterleaveExec>() || node.is::<UnionInTurnExec>() => {
+        _ if node.is::<UnionExec>() || node.is::<InterleaveExec>() || node.is::<SequentialUnionExec>() => {
             inputs.iter().copied().fold(0, usize::saturating_add)
         }
         // A join returns at most the cross product of its inputs.

@@ -22,28 +22,28 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::prelude::SessionConfig;
 use datafusion_proto::protobuf::LogicalPlanNode;
-use sheaf_dataflow::session::create_session;
+use sheaf_sql::session::create_session;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use tonic::service::Routes;
 
-use super::codec::Codec;
+use super::codec::SheafPhysicalCodec;
 use super::config::{self, MAX_MESSAGE_BYTES};
-use super::deep_plans::StageMessage;
-use super::depot::Depot;
-use super::leftovers;
-use super::neighbours::Neighbours;
-use super::relay::{Flight, Peers, Relays};
-use super::serving::{Counter, Serving};
-use super::stage::{Engine, Running};
 use super::task_memory::{QueryMemory, TaskMemory};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::stores::Stores;
+use super::task_runner::{QueryCancellationTokens, SheafExecutionEngine};
+use crate::shuffle::cleanup;
+use crate::shuffle::fetch_proxy::{FetchProxyPool, ShuffleFlightService, ShufflePeerConnector};
+use crate::shuffle::local_read::LocalShuffleLinker;
+use crate::shuffle::replication::ShuffleReplicas;
+use crate::shuffle::server::{ShuffleReaderCounter, ShuffleServer};
+use crate::workarounds::deep_plans::StageMessage;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
 /// Number of sessions whose runtime (Parquet footers and store clients) is cached between tasks.
-const SESSIONS: usize = 16;
+const CACHED_SESSIONS: usize = 16;
 
 /// The configuration of a [`QueryExecutor`].
 pub struct ExecutorOptions {
@@ -54,9 +54,9 @@ pub struct ExecutorOptions {
     /// The number of tasks that run at once; see [`crate::QueryWorker::task_slots`].
     pub task_slots: usize,
     /// The directory for shuffle data and spill files, which the executor owns.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Stores that queries read and write.
-    pub stores: Stores,
+    pub stores: StoreRegistry,
     /// The Tokio runtime that drives connections to other workers.
     pub runtime: Handle,
 }
@@ -64,29 +64,33 @@ pub struct ExecutorOptions {
 /// Runs query tasks on a worker. Cheap to clone.
 #[derive(Clone)]
 pub struct QueryExecutor {
-    inner: Arc<Inner>,
+    inner: Arc<ExecutorState>,
 }
 
-struct Inner {
+struct ExecutorState {
     options: ExecutorOptions,
-    work: String,
+    work_dir: String,
     registry: Arc<BallistaFunctionRegistry>,
-    base: Arc<RuntimeEnv>,
+    base_runtime: Arc<RuntimeEnv>,
     memory: Arc<TaskMemory>,
-    relays: Relays,
-    depot: Depot,
-    neighbours: Neighbours,
-    running: Running,
+    fetch_proxies: FetchProxyPool,
+    replicas: ShuffleReplicas,
+    local_shuffle: LocalShuffleLinker,
+    running: QueryCancellationTokens,
     wake: Arc<Notify>,
-    readers: Counter,
+    readers: ShuffleReaderCounter,
 }
 
 impl QueryExecutor {
     /// Creates the executor and its directories. No task runs until [`QueryExecutor::run_session`] is called.
-    pub fn new(options: ExecutorOptions, peers: Arc<dyn Peers>, memory: Arc<dyn QueryMemory>) -> Result<Self, DataError> {
+    pub fn new(
+        options: ExecutorOptions,
+        peers: Arc<dyn ShufflePeerConnector>,
+        memory: Arc<dyn QueryMemory>,
+    ) -> Result<Self, DataError> {
         let spill = |action| move |source| DataError::Spill { action, source };
         let (work, copies, spilled) =
-            (options.folder.join("exchange"), options.folder.join("copies"), options.folder.join("spill"));
+            (options.directory.join("exchange"), options.directory.join("copies"), options.directory.join("spill"));
         for folder in [&work, &copies, &spilled] {
             std::fs::create_dir_all(folder).map_err(spill("create a directory"))?;
         }
@@ -98,23 +102,37 @@ impl QueryExecutor {
             .with_disk_manager_builder(disk.with_mode(DiskManagerMode::Directories(vec![spilled])))
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
-        let depot = Depot::new(options.stores.clone(), copies);
-        let relays = Relays::new(peers, depot.clone(), options.runtime.clone()).map_err(spill("create a directory for sockets"))?;
+        let replicas = ShuffleReplicas::new(options.stores.clone(), copies);
+        let relays = FetchProxyPool::new(peers, replicas.clone(), options.runtime.clone())
+            .map_err(spill("create a directory for sockets"))?;
         let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
         let registry = Arc::new(BallistaFunctionRegistry::from(&session));
         let work = work.canonicalize().map_err(spill("resolve a directory"))?;
-        let neighbours = Neighbours::new(&work, &std::env::temp_dir());
+        let neighbours = LocalShuffleLinker::new(&work, &std::env::temp_dir());
         let work = work.display().to_string();
-        let (running, wake, readers) = (Running::default(), Arc::new(Notify::new()), Counter::default());
-        let inner = Inner { options, work, registry, base, memory, relays, depot, neighbours, running, wake, readers };
+        let (running, wake, readers) =
+            (QueryCancellationTokens::default(), Arc::new(Notify::new()), ShuffleReaderCounter::default());
+        let inner = ExecutorState {
+            options,
+            work_dir: work,
+            registry,
+            base_runtime: base,
+            memory,
+            fetch_proxies: relays,
+            replicas,
+            local_shuffle: neighbours,
+            running,
+            wake,
+            readers,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Returns the Arrow Flight routes on which the worker serves shuffle data.
     pub fn routes(&self) -> Routes {
         let inner = &self.inner;
-        let serving = Serving::new(inner.work.clone(), inner.depot.clone(), inner.readers.clone());
-        let service = FlightServiceServer::new(Flight(serving))
+        let serving = ShuffleServer::new(inner.work_dir.clone(), inner.replicas.clone(), inner.readers.clone());
+        let service = FlightServiceServer::new(ShuffleFlightService(serving))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Routes::new(service)
@@ -124,24 +142,24 @@ impl QueryExecutor {
     /// reason.
     ///
     /// `id` must be different for each session.
-    pub async fn stay<C>(&self, id: &str, channel: C) -> String
+    pub async fn run_session<C>(&self, id: &str, channel: C) -> String
     where
         C: tonic::client::GrpcService<Body> + Clone + Send + Sync + 'static,
         C::Error: Into<StdError>,
         C::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
         <C::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
-        self.inner.readers.open();
+        self.inner.readers.resume();
         // Discard the tasks and shuffle data of earlier sessions, since a coordinator that was killed could not clean
         // them up.
         self.inner.running.cancel_all();
-        clear(Path::new(&self.inner.work)).await;
-        let _notice = self.inner.neighbours.notice(id);
+        clear_directory(Path::new(&self.inner.work_dir)).await;
+        let _registration = self.inner.local_shuffle.register(id);
         let scheduler = SchedulerGrpcClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
-            BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(Codec::default()));
+            BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(SheafPhysicalCodec::default()));
         let wake = Some(Arc::clone(&self.inner.wake));
         let ended =
             execution_loop::poll_loop(scheduler, Arc::new(self.executor(id)), codec, wake, None, ExecutorHealth::new()).await;
@@ -155,8 +173,8 @@ impl QueryExecutor {
 
     /// Redirects readers of replicated shuffle data to the object store, and waits until no reader is left. Call it
     /// after the last task has finished.
-    pub async fn settle(&self) {
-        self.inner.readers.settle().await;
+    pub async fn drain_readers(&self) {
+        self.inner.readers.drain().await;
     }
 
     /// Cancels the tasks of a query.
@@ -165,14 +183,14 @@ impl QueryExecutor {
     }
 
     /// Removes the local shuffle data and state of a finished query.
-    pub async fn forget(&self, query: &str) {
+    pub async fn remove_query(&self, query: &str) {
         self.inner.running.cancel(query);
-        self.inner.depot.forget(query).await;
-        let folder = PathBuf::from(&self.inner.work).join(query);
-        if let Err(error) = leftovers::remove(&folder).await {
+        self.inner.replicas.remove_query(query).await;
+        let folder = PathBuf::from(&self.inner.work_dir).join(query);
+        if let Err(error) = cleanup::remove_directory(&folder).await {
             tracing::warn!(%error, folder = %folder.display(), "failed to remove the shuffle data of a finished query");
         }
-        self.inner.running.forget(query);
+        self.inner.running.remove(query);
     }
 
     fn executor(&self, id: &str) -> Executor {
@@ -188,16 +206,24 @@ impl QueryExecutor {
             ballista_protocol_version: BALLISTA_PROTOCOL_VERSION,
         };
         let stores = Arc::new(inner.options.stores.clone());
-        let config = move || -> SessionConfig { config::base().with_extension(Arc::clone(&stores)) };
-        let base = Arc::clone(&inner.base);
+        let config = move || -> SessionConfig { config::base_config().with_extension(Arc::clone(&stores)) };
+        let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
-        let neighbours = inner.neighbours.clone();
+        let neighbours = inner.local_shuffle.clone();
         let (wake, memory) = (Arc::clone(&inner.wake), Arc::clone(&inner.memory));
-        let engine = Engine::new(inner.relays.clone(), inner.running.clone(), wake, inner.depot.clone(), neighbours, memory);
-        let cache = DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.memory).policy(), SESSIONS);
+        let engine = SheafExecutionEngine::new(
+            inner.fetch_proxies.clone(),
+            inner.running.clone(),
+            wake,
+            inner.replicas.clone(),
+            neighbours,
+            memory,
+        );
+        let cache =
+            DefaultSessionRuntimeCache::new(Arc::new(runtime.clone()), Arc::clone(&inner.memory).policy(), CACHED_SESSIONS);
         Executor::new(
             metadata,
-            &inner.work,
+            &inner.work_dir,
             Arc::new(runtime),
             Arc::new(config),
             Arc::clone(&inner.registry),
@@ -210,12 +236,12 @@ impl QueryExecutor {
 }
 
 /// Removes the contents of a directory, logging any failure.
-async fn clear(folder: &Path) {
+async fn clear_directory(folder: &Path) {
     let removed = async {
         let mut entries = tokio::fs::read_dir(folder).await?;
         while let Some(entry) = entries.next_entry().await? {
             match entry.file_type().await?.is_dir() {
-                true => leftovers::remove(&entry.path()).await?,
+                true => cleanup::remove_directory(&entry.path()).await?,
                 false => tokio::fs::remove_file(entry.path()).await?,
             }
         }

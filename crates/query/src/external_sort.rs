@@ -11,9 +11,9 @@ use datafusion::common::Result;
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::spill_file::SpillFile;
-use sheaf_dataflow::sink::{Placing, SortedRows};
+use sheaf_dataflow::sink::{RowOrdering, SortedRows};
 
-use super::bucket::external;
+use super::bucket::external_error;
 use super::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 
 /// The number of runs that are merged at once.
@@ -43,7 +43,7 @@ pub(super) struct ExternalSort {
     /// The columns of the rows.
     pub(super) schema: SchemaRef,
     /// The columns that order the rows.
-    pub(super) by: Placing,
+    pub(super) by: RowOrdering,
     /// The memory that the sort may use, in bytes.
     pub(super) budget: usize,
     /// The source of spill files.
@@ -98,7 +98,7 @@ impl ExternalSort {
         let rows = concat_batches(&self.schema, &batches)?;
         drop(batches);
         let mut writer = SegmentWriter::new(file, &self.schema)?;
-        writer.write(&SortedRows::sort(rows, &self.by).map_err(external)?.batch, batch_rows)?;
+        writer.write(&SortedRows::sort(rows, &self.by).map_err(external_error)?.batch, batch_rows)?;
         writer.finish()
     }
 
@@ -109,14 +109,14 @@ impl ExternalSort {
 
 /// A k-way merge of sorted runs. Its open readers keep the rows readable after their file has been removed.
 pub(super) struct RunMerger {
-    by: Placing,
+    by: RowOrdering,
     readers: Vec<SegmentReader>,
     /// The next rows of each reader.
     heads: Vec<SortedRows>,
 }
 
 impl RunMerger {
-    fn new(runs: &[SpillSegment], by: &Placing) -> Result<Self> {
+    fn new(runs: &[SpillSegment], by: &RowOrdering) -> Result<Self> {
         let mut merger = Self { by: by.clone(), readers: Vec::new(), heads: Vec::new() };
         for run in runs {
             let mut reader = run.read()?;
@@ -142,12 +142,12 @@ impl RunMerger {
                 }
             }
         }
-        (!self.heads.is_empty()).then(|| SortedRows::merge_step(&mut self.heads).map_err(external)).transpose()
+        (!self.heads.is_empty()).then(|| SortedRows::merge_step(&mut self.heads).map_err(external_error)).transpose()
     }
 }
 
-fn read_head(reader: &mut SegmentReader, by: &Placing) -> Result<Option<SortedRows>> {
-    reader.next().map(|batch| SortedRows::from_sorted(batch?, by).map_err(external)).transpose()
+fn read_head(reader: &mut SegmentReader, by: &RowOrdering) -> Result<Option<SortedRows>> {
+    reader.next().map(|batch| SortedRows::from_sorted(batch?, by).map_err(external_error)).transpose()
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
             writer.finish().unwrap()
         });
         for (key, query) in [(None, None), (Some("id"), None), (Some("id"), Some("q"))] {
-            let by = Placing { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+            let by = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
             let expected = SortedRows::sort(table.clone(), &by).unwrap().batch;
             for (budget, has_several_passes) in [(16 << 10, true), (300 << 10, false)] {
                 let sort = ExternalSort { schema: table.schema(), by: by.clone(), budget, disk: Arc::clone(&disk) };

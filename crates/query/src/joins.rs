@@ -19,20 +19,24 @@ use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode, SortMergeJoi
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
-use sheaf_dataflow::physical::{self, PLANS_EXCHANGES, QuerySettings, Rules, after_modes, built_bytes, row_bytes};
+use sheaf_sql::physical::{
+    self, ENSURE_REQUIREMENTS_RULE, PhysicalRules, QuerySettings, estimate_output_bytes, estimate_row_bytes,
+    position_after_join_selection,
+};
 
-use super::exchanged::AcrossExchanges;
-use super::reduction::Reduce;
+use super::semi_join_reduction::SemiJoinReduction;
+use crate::workarounds::reset_properties_after_shuffle::ResetPropertiesAfterShuffle;
 
 /// Returns the physical optimizer rules for a distributed query.
-pub(super) fn distributed_rules() -> Rules {
-    let across = |rule: Arc<dyn PhysicalOptimizerRule + Send + Sync>| match rule.name() == PLANS_EXCHANGES {
-        true => Arc::new(AcrossExchanges(rule)) as _,
-        false => rule,
-    };
-    let mut rules: Rules = physical::rules().into_iter().map(across).collect();
-    rules.insert(after_modes(&rules), Arc::new(ChooseJoins));
-    rules.insert(after_modes(&rules).saturating_sub(1), Arc::new(Reduce));
+pub(super) fn distributed_rules() -> PhysicalRules {
+    let wrap_distribution_rule =
+        |rule: Arc<dyn PhysicalOptimizerRule + Send + Sync>| match rule.name() == ENSURE_REQUIREMENTS_RULE {
+            true => Arc::new(ResetPropertiesAfterShuffle(rule)) as _,
+            false => rule,
+        };
+    let mut rules: PhysicalRules = physical::rules().into_iter().map(wrap_distribution_rule).collect();
+    rules.insert(position_after_join_selection(&rules), Arc::new(ChooseJoins));
+    rules.insert(position_after_join_selection(&rules).saturating_sub(1), Arc::new(SemiJoinReduction));
     rules
 }
 
@@ -45,24 +49,26 @@ impl PhysicalOptimizerRule for ChooseJoins {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let limit = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let partitions = config.execution.target_partitions.max(1);
-        let whole = config.optimizer.hash_join_single_partition_threshold;
+        let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
         let chosen = plan.transform_up(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
             // A null-aware join is only implemented as a hash join in a single task.
             if join.null_aware || join.contains_projection() {
                 return Ok(Transformed::no(node));
             }
-            let cut = (partitions > 1 && *join.partition_mode() == PartitionMode::CollectLeft && !spreads(join, whole)?)
-                .then(|| join.builder().with_partition_mode(PartitionMode::Partitioned).build())
-                .transpose()?;
-            let join = cut.as_ref().unwrap_or(join);
-            Ok(match (fits(join, partitions, limit)?, cut.is_some()) {
-                (false, _) => Transformed::yes(Arc::new(sorting(join)?)),
+            let partitioned = (partitions > 1
+                && *join.partition_mode() == PartitionMode::CollectLeft
+                && !can_broadcast(join, broadcast_threshold)?)
+            .then(|| join.builder().with_partition_mode(PartitionMode::Partitioned).build())
+            .transpose()?;
+            let join = partitioned.as_ref().unwrap_or(join);
+            Ok(match (build_side_fits(join, partitions, limit)?, partitioned.is_some()) {
+                (false, _) => Transformed::yes(Arc::new(to_sort_merge_join(join)?)),
                 (true, true) => Transformed::yes(Arc::new(join.builder().build()?)),
                 (true, false) => Transformed::no(node),
             })
         });
-        Ok(chosen?.data.transform_up(with_fit_condition)?.data)
+        Ok(chosen?.data.transform_up(fix_sort_merge_join_filter)?.data)
     }
 
     fn name(&self) -> &str {
@@ -79,14 +85,14 @@ impl PhysicalOptimizerRule for ChooseJoins {
 ///
 /// Ballista's scheduler would partition any other join itself, but would also shuffle inputs that are already
 /// partitioned correctly.
-fn spreads(join: &HashJoinExec, whole: usize) -> Result<bool> {
-    Ok(probe_decides(join) && (1..whole).contains(&whole_bytes(join.left().as_ref())?))
+fn can_broadcast(join: &HashJoinExec, broadcast_threshold: usize) -> Result<bool> {
+    Ok(is_probe_driven(join) && (1..broadcast_threshold).contains(&broadcast_bytes(join.left().as_ref())?))
 }
 
 /// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.
 ///
 /// This excludes join types that emit unmatched build rows, or emit a build row once for many matches.
-pub(super) fn probe_decides(join: &HashJoinExec) -> bool {
+pub(super) fn is_probe_driven(join: &HashJoinExec) -> bool {
     matches!(
         join.join_type(),
         JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
@@ -97,32 +103,32 @@ pub(super) fn probe_decides(join: &HashJoinExec) -> bool {
 ///
 /// The estimates include the input of a projection. When Ballista's scheduler re-examines the plan, the projection may
 /// have been merged into the filter below it, and it then uses the filter's estimate.
-fn whole_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
-    let known = StatisticsContext::new().compute(side, &StatisticsArgs::new())?;
-    let by_rows = known.num_rows.get_value().map_or(0, |rows| rows.saturating_mul(row_bytes(side)));
-    let by_bytes = known.total_byte_size.get_value().copied().unwrap_or(0);
+fn broadcast_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
+    let statistics = StatisticsContext::new().compute(side, &StatisticsArgs::new())?;
+    let by_rows = statistics.num_rows.get_value().map_or(0, |rows| rows.saturating_mul(estimate_row_bytes(side)));
+    let by_bytes = statistics.total_byte_size.get_value().copied().unwrap_or(0);
     let below = match side.downcast_ref::<ProjectionExec>() {
-        Some(projection) => whole_bytes(projection.input().as_ref())?,
+        Some(projection) => broadcast_bytes(projection.input().as_ref())?,
         None => 0,
     };
     Ok(by_rows.max(by_bytes).max(below))
 }
 
 /// Returns whether one task's share of the build side is estimated to fit in `limit` bytes.
-fn fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Result<bool> {
+fn build_side_fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Result<bool> {
     let parts = match join.partition_mode() {
         PartitionMode::CollectLeft => 1,
         PartitionMode::Partitioned | PartitionMode::Auto => partitions,
     };
-    Ok(limit > 0 && built_bytes(join.left().as_ref())? / parts <= limit)
+    Ok(limit > 0 && estimate_output_bytes(join.left().as_ref())? / parts <= limit)
 }
 
-fn sorting(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
+fn to_sort_merge_join(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
     SortMergeJoinExec::try_new(
         Arc::clone(join.left()),
         Arc::clone(join.right()),
         join.on().to_vec(),
-        join.filter().map(left_first).transpose()?,
+        join.filter().map(reorder_filter_columns).transpose()?,
         *join.join_type(),
         vec![SortOptions::default(); join.on().len()],
         join.null_equality(),
@@ -133,7 +139,7 @@ fn sorting(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
 ///
 /// A filter that references no column, such as the remainder of `ON l.k = r.k AND l.x < NULL`, is treated as true, so
 /// it is given a column. The filter's columns are also made nullable, because it is evaluated on unmatched rows too.
-fn with_fit_condition(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn fix_sort_merge_join_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join) = node.downcast_ref::<SortMergeJoinExec>() else { return Ok(Transformed::no(node)) };
     let Some(filter) = join.filter() else { return Ok(Transformed::no(node)) };
     let (indices, columns) = match filter.column_indices() {
@@ -157,16 +163,15 @@ fn with_fit_condition(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dy
 ///
 /// DataFusion's sort-merge join assumes this order regardless of the filter's column indices, but a join whose sides
 /// were swapped has the right side's columns first.
-fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
+fn reorder_filter_columns(filter: &JoinFilter) -> Result<JoinFilter> {
     let indices = filter.column_indices();
     let mut order: Vec<usize> = (0..indices.len()).collect();
     order.sort_by_key(|&at| indices[at].side != JoinSide::Left);
-    let place = |old: usize| order.iter().position(|&at| at == old);
+    let new_index = |old: usize| order.iter().position(|&at| at == old);
     let expression = Arc::clone(filter.expression()).transform_up(|expr| {
         let Some(column) = expr.downcast_ref::<Column>() else { return Ok(Transformed::no(expr)) };
-        let at = place(column.index());
-        let at =
-            at.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
+        let at = new_index(column.index());
+        let at = at.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
         Ok(Transformed::yes(Arc::new(Column::new(column.name(), at)) as Arc<dyn PhysicalExpr>))
     })?;
     let fields: Vec<Field> = order.iter().map(|&at| filter.schema().field(at).clone()).collect();
@@ -180,31 +185,31 @@ mod tests {
     use arrow::datatypes::DataType;
     use datafusion::logical_expr::Operator;
     use datafusion::physical_expr::expressions::BinaryExpr;
-    use sheaf_dataflow::physical::MODES;
+    use sheaf_sql::physical::JOIN_SELECTION_RULE;
 
     use super::*;
 
     #[test]
-    fn the_rule_that_plans_exchanges_is_there() {
-        assert_eq!(distributed_rules().iter().filter(|rule| rule.name() == PLANS_EXCHANGES).count(), 1);
+    fn the_wrapped_distribution_rule_exists() {
+        assert_eq!(distributed_rules().iter().filter(|rule| rule.name() == ENSURE_REQUIREMENTS_RULE).count(), 1);
     }
 
     /// If DataFusion renamed the preceding rule, `ChooseJoins` would run first, before any join has its partition mode.
     #[test]
-    fn joins_are_chosen_right_after_they_have_their_mode() {
+    fn joins_are_chosen_right_after_partition_modes_are_set() {
         let rules = distributed_rules();
-        let at = rules.iter().position(|rule| rule.name() == MODES).unwrap();
+        let at = rules.iter().position(|rule| rule.name() == JOIN_SELECTION_RULE).unwrap();
         assert_eq!([rules[at + 1].name(), rules[at + 2].name()], [ChooseJoins.name(), "state_needs"]);
     }
 
     #[test]
-    fn a_condition_whose_sides_were_swapped_is_put_in_order() {
+    fn filter_columns_of_a_swapped_join_are_reordered() {
         let column = |name: &str, at| Arc::new(Column::new(name, at)) as Arc<dyn PhysicalExpr>;
         let condition = Arc::new(BinaryExpr::new(column("size", 0), Operator::Lt, column("brand", 1)));
         let index = |index, side| ColumnIndex { index, side };
         let fields = vec![Field::new("size", DataType::Int32, true), Field::new("brand", DataType::Utf8, true)];
         let swapped = vec![index(7, JoinSide::Right), index(3, JoinSide::Left)];
-        let filter = left_first(&JoinFilter::new(condition, swapped, Arc::new(Schema::new(fields)))).unwrap();
+        let filter = reorder_filter_columns(&JoinFilter::new(condition, swapped, Arc::new(Schema::new(fields)))).unwrap();
         assert_eq!(filter.expression().to_string(), "size@1 < brand@0");
         assert_eq!(filter.column_indices(), [index(3, JoinSide::Left), index(7, JoinSide::Right)]);
         assert_eq!(filter.schema().field(0).data_type(), &DataType::Utf8);

@@ -30,90 +30,80 @@
 //! object store before the task counts as done, so no stage is ever rolled back. This matters because Ballista 55.0.0
 //! returns duplicate rows after a rollback. Ad-hoc queries are not replicated, and restart if they lose shuffle data.
 
-mod alone;
-mod blocks;
+mod adhoc;
 mod bucket;
+mod bucket_spill;
 mod codec;
+mod commit_markers;
 mod config;
-mod deep_plans;
-mod depot;
 mod estimate;
-mod exchanged;
 mod executor;
 mod external_sort;
-mod gate;
 mod joins;
-mod large_blocks;
-mod leftovers;
-mod neighbours;
-mod notes;
-mod polite;
 mod prepare;
-mod reduction;
-mod relay;
-mod runs;
+mod progress;
 mod scheduler;
-mod select;
-mod serving;
-mod settled;
-mod shards;
-mod sight;
+mod scheduler_auth;
+mod semi_join_reduction;
+mod shard_writer;
+mod shuffle;
+mod single_task;
 mod spill_file;
-mod stage;
 mod task_memory;
-mod travel;
+mod task_runner;
 mod tuning;
+mod workarounds;
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tonic::service::Routes;
 
+use crate::shuffle::fetch_proxy::FetchProxyPool;
+pub use crate::shuffle::fetch_proxy::{ShufflePeer, ShufflePeerConnector, shuffle_peer};
 pub use crate::task_memory::QueryMemory;
 pub use executor::{ExecutorOptions, QueryExecutor};
-pub use gate::Member;
-pub use prepare::Preparing;
-use relay::Relays;
-pub use relay::{Peer, Peers, peer};
-pub use scheduler::{Scheduler, Signal};
+pub use prepare::PrepareQueryOptions;
+pub use progress::{QueryProgressSnapshot, QueryProgressTracker, QueryStageProgress, StageState, TaskMetricSummary};
+pub use scheduler::{QueryScheduler, QuerySignal};
+pub use scheduler_auth::QueryWorker;
 use sheaf_job::JobError;
-pub use sight::{Seen, Sight, Spread, StageState, StageView};
 
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::query::{CHANGED, JOB_PATH};
-use sheaf_dataflow::scratch::Scratch;
-use sheaf_dataflow::sql;
-use sheaf_dataflow::stores::Stores;
+use sheaf_dataflow::query::{INPUT_CHANGED_PREFIX, JOB_PATH};
+use sheaf_sql::sql;
+use sheaf_storage::error::DataError;
+use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::stores::StoreRegistry;
 
 /// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]
-pub struct Queries {
-    scheduler: Scheduler,
-    stores: Stores,
-    relays: Relays,
-    sight: Sight,
-    _copies: Arc<Scratch>,
+pub struct DistributedQueryRunner {
+    scheduler: QueryScheduler,
+    stores: StoreRegistry,
+    fetch_proxies: FetchProxyPool,
+    tracker: QueryProgressTracker,
+    _replica_dir: Arc<ScratchDir>,
 }
 
-impl Queries {
+impl DistributedQueryRunner {
     /// Starts the query scheduler, initially without workers.
-    pub async fn start(stores: Stores, peers: Arc<dyn Peers>) -> Result<Self, DataError> {
+    pub async fn start(stores: StoreRegistry, peers: Arc<dyn ShufflePeerConnector>) -> Result<Self, DataError> {
         let spill = |source| DataError::Spill { action: "create a directory", source };
-        let copies = Scratch::new(None, "sheaf-copies-").map_err(spill)?;
-        let depot = depot::Depot::new(stores.clone(), copies.path().to_owned());
-        let relays = Relays::new(peers, depot, Handle::current()).map_err(spill)?;
+        let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill)?;
+        let replicas = crate::shuffle::replication::ShuffleReplicas::new(stores.clone(), replica_dir.path().to_owned());
+        let relays = FetchProxyPool::new(peers, replicas, Handle::current()).map_err(spill)?;
         Ok(Self {
-            scheduler: Scheduler::start(&stores).await?,
+            scheduler: QueryScheduler::start(&stores).await?,
             stores,
-            relays,
-            sight: Sight::default(),
-            _copies: Arc::new(copies),
+            fetch_proxies: relays,
+            tracker: QueryProgressTracker::default(),
+            _replica_dir: Arc::new(replica_dir),
         })
     }
 
     /// Returns a handle to the same scheduler that reports the progress of one query to `tracker`.
-    pub fn seen_in(&self, sight: &Sight) -> Self {
-        Self { sight: sight.clone(), ..self.clone() }
+    pub fn with_progress_tracker(&self, tracker: &QueryProgressTracker) -> Self {
+        Self { tracker: tracker.clone(), ..self.clone() }
     }
 
     /// Returns the gRPC routes that the coordinator serves to workers.
@@ -122,42 +112,42 @@ impl Queries {
     }
 
     /// Returns the scheduler, which tracks workers and sends them signals.
-    pub fn scheduler(&self) -> &Scheduler {
+    pub fn scheduler(&self) -> &QueryScheduler {
         &self.scheduler
     }
 }
 
 /// Prefix of task errors that may be local to one worker, such as a file that other workers can still read.
-const ELSEWHERE: &str = "on this worker: ";
+const WORKER_LOCAL_ERROR_PREFIX: &str = "on this worker: ";
 
 /// Converts an error that Ballista reports as a string back into a [`DataError`] of the appropriate kind.
-fn failure(text: &str) -> DataError {
+fn parse_task_error(text: &str) -> DataError {
     /// The `Display` form of an out-of-memory error, and the `Debug` form used when several streams share the error.
     const EXHAUSTED: [&str; 2] = ["Resources exhausted", "ResourcesExhausted("];
     let text = text.trim();
-    if let Some((_, file)) = text.split_once(CHANGED) {
+    if let Some((_, file)) = text.split_once(INPUT_CHANGED_PREFIX) {
         let file = file.lines().next().unwrap_or(file).trim_end_matches(['"', ')', '}']);
         return DataError::InputChanged { file: file.to_owned() };
     }
-    let text = plain(unsent(text));
-    if let Some(what) = text.strip_prefix("This feature is not implemented: ") {
-        return JobError::at(JOB_PATH, sql::in_our_words(what)).into();
+    let text = strip_error_prefixes(strip_serialized_plan(text));
+    if let Some(feature) = text.strip_prefix("This feature is not implemented: ") {
+        return JobError::at(JOB_PATH, sql::normalize_error_message(feature)).into();
     }
     match EXHAUSTED.iter().any(|exhausted| text.contains(exhausted)) {
-        true => DataError::Memory { what: "query".to_owned(), message: said(&text) },
-        false => DataError::input("query", said(&text)),
+        true => DataError::Memory { what: "query".to_owned(), message: extract_debug_message(&text) },
+        false => DataError::input("query", extract_debug_message(&text)),
     }
 }
 
 /// Extracts the unescaped message from a `Debug`-formatted error such as `DataFusionError(Shared(Execution("…")))`.
 /// Other strings are returned unchanged.
-fn said(text: &str) -> String {
-    let written = || {
-        let made = &text[text.find("DataFusionError(")?..];
-        let (from, to) = (made.find('"')? + 1, made.rfind('"')?);
-        made.get(from..to)
+fn extract_debug_message(text: &str) -> String {
+    let quoted = || {
+        let debug = &text[text.find("DataFusionError(")?..];
+        let (from, to) = (debug.find('"')? + 1, debug.rfind('"')?);
+        debug.get(from..to)
     };
-    let Some(inner) = written() else { return text.to_owned() };
+    let Some(inner) = quoted() else { return text.to_owned() };
     let mut out = String::with_capacity(inner.len());
     let mut escaped = false;
     for c in inner.chars() {
@@ -172,17 +162,17 @@ fn said(text: &str) -> String {
         }
         escaped = false;
     }
-    out.trim_start_matches(ELSEWHERE).to_owned()
+    out.trim_start_matches(WORKER_LOCAL_ERROR_PREFIX).to_owned()
 }
 
 /// Extracts the cause from a plan serialization error, dropping the printed plan. Other strings are returned unchanged.
-fn unsent(text: &str) -> &str {
-    let why = text.split_once("extension codec failed with [").map(|(_, why)| why);
-    why.map_or(text, |why| why.split_once("]. Plan: ").map_or(why, |(why, _)| why))
+fn strip_serialized_plan(text: &str) -> &str {
+    let cause = text.split_once("extension codec failed with [").map(|(_, cause)| cause);
+    cause.map_or(text, |cause| cause.split_once("]. Plan: ").map_or(cause, |(cause, _)| cause))
 }
 
 /// Removes the prefixes that Ballista, DataFusion and Arrow add to an error message.
-fn plain(text: &str) -> String {
+fn strip_error_prefixes(text: &str) -> String {
     let layers = ["Job failed due to stage ", "DataFusion error: ", "Execution error: ", "Arrow error: ", "External error: "];
     let mut rest = text;
     loop {
@@ -200,25 +190,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_of_tasks_are_read_again() {
+    fn task_error_strings_are_parsed_into_data_errors() {
         let text = "Job failed due to stage 2 failed: DataFusion error: Arrow error: Divide by zero error\n";
-        assert_eq!(failure(text).to_string(), "query: Divide by zero error");
-        let changed = failure("Job failed due to stage 1 failed: External error: input changed: /a/b.parquet\n");
+        assert_eq!(parse_task_error(text).to_string(), "query: Divide by zero error");
+        let changed = parse_task_error("Job failed due to stage 1 failed: External error: input changed: /a/b.parquet\n");
         assert!(matches!(changed, DataError::InputChanged { file } if file == "/a/b.parquet"));
-        let said = failure("Job failed due to stage 3 failed: Resources exhausted: Failed to allocate 2.0 MB");
-        assert!(matches!(said, DataError::Memory { .. }), "{said}");
+        let exhausted = parse_task_error("Job failed due to stage 3 failed: Resources exhausted: Failed to allocate 2.0 MB");
+        assert!(matches!(exhausted, DataError::Memory { .. }), "{exhausted}");
         let shared =
             "Task failed due to runtime execution error: DataFusionError(Shared(ResourcesExhausted(\"Failed to allocate\")))";
-        assert!(matches!(failure(shared), DataError::Memory { .. }));
-        let made = "Task failed due to runtime execution error: DataFusionError(Shared(External(DataFusionError(Execution(\"cast \\\"a\\\"\")))))";
-        assert_eq!(failure(made).to_string(), "query: cast \"a\"");
+        assert!(matches!(parse_task_error(shared), DataError::Memory { .. }));
+        let nested = "Task failed due to runtime execution error: DataFusionError(Shared(External(DataFusionError(Execution(\"cast \
+             \\\"a\\\"\")))))";
+        assert_eq!(parse_task_error(nested).to_string(), "query: cast \"a\"");
         let unplanned =
             "This feature is not implemented: Physical plan does not support logical expression ScalarSubquery(<subquery>)";
         let unsent =
             "Internal error: Unsupported plan and extension codec failed with [Execution error: no]. Plan: X { a: [1] }.";
-        assert_eq!(failure(unsent).to_string(), "query: no");
-        let unplanned = failure(unplanned);
+        assert_eq!(parse_task_error(unsent).to_string(), "query: no");
+        let unplanned = parse_task_error(unplanned);
         let expected = "sql: a subquery that refers to the outer query in this way is not supported yet";
-        assert!(unplanned.is_job() && unplanned.to_string().starts_with(expected), "{unplanned}");
+        assert!(unplanned.is_job_error() && unplanned.to_string().starts_with(expected), "{unplanned}");
     }
 }

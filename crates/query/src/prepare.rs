@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::{DistributedQueryRunner, QueryWorker};
 use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use datafusion::common::DataFusionError;
 use datafusion::physical_expr::expressions::Column;
@@ -15,37 +16,37 @@ use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use sheaf_dataflow::dataset::{Dataset, Source};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::pin::PinnedFile;
-use sheaf_dataflow::plan::{General, Planned};
+use sheaf_dataflow::dataset::{Dataset, DatasetSource};
+use sheaf_dataflow::plan::{DatasetPlan, DistributedQuery};
 use sheaf_dataflow::query::{QueryProgress, failure};
-use sheaf_dataflow::sink::{Placing, Written};
+use sheaf_dataflow::sink::{MaterializedDatasetBuilder, RowOrdering};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
 
-use super::bucket::{BUCKET, BucketExec, Buckets};
+use super::bucket::{BUCKET_COLUMN, BucketExec, BucketSpec};
+use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
 use super::config;
-use super::notes::{BucketFile, Note, Notes};
-use super::shards::{ShardsExec, Writing};
+use super::shard_writer::{ShardWriterOptions, ShardsExec};
 use super::task_memory::MemoryMode;
-use super::{Member, Queries, blocks};
-use crate::tuning::Tuning;
+use crate::shuffle::partition_count;
+use crate::tuning::QueryTuning;
 
 /// Target number of input bytes per bucket.
 const BUCKET_BYTES: u64 = 16 << 20;
 /// Minimum number of buckets, so that several workers can write in parallel.
-const FEWEST: u64 = 8;
+const MIN_BUCKETS: u64 = 8;
 /// Maximum number of buckets.
-const MOST: u64 = 4096;
+const MAX_BUCKETS: u64 = 4096;
 /// The number of files that are pinned concurrently.
 const CONCURRENT_PINS: usize = 16;
 
 /// Options for materializing a job's query.
 #[derive(Debug, Clone)]
-pub struct Preparing {
+pub struct PrepareQueryOptions {
     /// The store directory for the prepared rows.
     pub area: String,
     /// The store directory for replicas of shuffle data. It is removed when the query succeeds.
-    pub copies: String,
+    pub replica_dir: String,
     /// The number of shuffle partitions. By default it follows the size of the data.
     pub partitions: Option<usize>,
     /// The size of the result in bytes, if it is known. It replaces the size of the input in choosing the number of buckets, and
@@ -53,104 +54,104 @@ pub struct Preparing {
     pub result_bytes: Option<u64>,
 }
 
-impl Queries {
+impl DistributedQueryRunner {
     /// Runs a planned query, writes its rows, and returns the dataset that reads them.
     ///
     /// If there is no worker, it waits for one and meanwhile calls `report` with zero tasks.
     pub async fn prepare(
         &self,
-        planned: &Planned,
-        preparing: &Preparing,
+        planned: &DatasetPlan,
+        options: &PrepareQueryOptions,
         mut report: impl FnMut(QueryProgress) + Send,
     ) -> Result<Dataset, DataError> {
-        self.prepare_boxed(planned, preparing, &mut report).await
+        self.prepare_boxed(planned, options, &mut report).await
     }
 
     /// Runs [`Self::prepare`]. It is not generic and its future is boxed, so that callers do not compile it again.
     #[inline(never)]
     fn prepare_boxed<'a>(
         &'a self,
-        planned: &'a Planned,
-        preparing: &'a Preparing,
+        planned: &'a DatasetPlan,
+        options: &'a PrepareQueryOptions,
         report: &'a mut (dyn FnMut(QueryProgress) + Send),
     ) -> BoxFuture<'a, Result<Dataset, DataError>> {
         let mut report = move |progress: QueryProgress| report(progress);
         Box::pin(async move {
             let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-            if let (Some(lone), None) = (general.lone(), preparing.partitions)
-                && let Some(dataset) = self.alone((planned, lone), &preparing.area, &mut report).await?
+            if let (Some(single_task), None) = (general.single_task(), options.partitions)
+                && let Some(dataset) = self.run_single_task((planned, single_task), &options.area, &mut report).await?
             {
                 return Ok(dataset);
             }
-            let notes = Notes::new(&self.stores, &preparing.area);
-            let (mut again, mut mode) = (true, MemoryMode::HashJoins);
+            let markers = CommitMarkerStore::new(&self.stores, &options.area);
+            let (mut may_restart, mut mode) = (true, MemoryMode::HashJoins);
             loop {
-                let done = notes.all().await?;
-                let written = match self.run((planned, general), preparing, &done, mode, &mut report).await {
+                let done = markers.read_all().await?;
+                let written = match self.write_missing_buckets((planned, general), options, &done, mode, &mut report).await {
                     Ok(written) => written,
                     Err(error) => {
                         mode = self.retry_mode(mode, error).await?;
                         continue;
                     }
                 };
-                let all = notes.all().await?;
-                let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
+                let all = markers.read_all().await?;
+                let rows = |markers: &[CommitMarker]| markers.iter().map(CommitMarker::rows).sum::<u64>();
                 // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
                 if rows(&all) == rows(&done) + written {
-                    let dataset = self.dataset(&planned.dataset, &preparing.area, &all).await?;
-                    self.stores.delete_folder(&preparing.copies).await?;
+                    let dataset = self.dataset_from_markers(&planned.dataset, &options.area, &all).await?;
+                    self.stores.delete_folder(&options.replica_dir).await?;
                     return Ok(dataset);
                 }
                 let message = format!("{} rows were committed, but {} were expected", rows(&all), rows(&done) + written);
-                if !std::mem::take(&mut again) {
+                if !std::mem::take(&mut may_restart) {
                     return Err(DataError::internal("prepared rows", message));
                 }
                 tracing::warn!(why = message, "the prepared rows are incomplete; recomputing them from the start");
-                notes.clear().await?;
+                markers.clear().await?;
             }
         })
     }
 
-    pub(super) fn session(&self, planned: &Planned, tuning: &Tuning) -> SessionContext {
-        let config = config::packed(tuning, snapshot_bytes(&planned.dataset));
-        SessionContext::new_with_state(config::state(&self.stores, config, planned.now_ns))
+    pub(super) fn session(&self, planned: &DatasetPlan, tuning: &QueryTuning) -> SessionContext {
+        let config = config::replicated_query_config(tuning, snapshot_bytes(&planned.dataset));
+        SessionContext::new_with_state(config::session_state(&self.stores, config, planned.now_ns))
     }
 
     /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
     /// writers.
-    async fn run(
+    async fn write_missing_buckets(
         &self,
-        (planned, general): (&Planned, &General),
-        preparing: &Preparing,
-        done: &[Note],
+        (planned, general): (&DatasetPlan, &DistributedQuery),
+        options: &PrepareQueryOptions,
+        done: &[CommitMarker],
         mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<u64, DataError> {
-        let members = self.workers(report).await;
-        let mut tuning = Tuning::new(&members, mode, preparing.partitions, Some(preparing.copies.clone()));
+        let members = self.wait_for_workers(report).await;
+        let mut tuning = QueryTuning::new(&members, mode, options.partitions, Some(options.replica_dir.clone()));
         // Replan with more shuffle partitions until the estimated data size needs no more.
         let (context, rows) = loop {
             let context = self.session(planned, &tuning);
             let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
             let rows = context.state().create_physical_plan(&logical).await.map_err(|e| failure(&e))?;
-            let wanted = blocks::partitions(&rows, &tuning, &members).map_err(|e| failure(&e))?;
-            if preparing.partitions.is_some() || wanted <= tuning.partitions {
+            let wanted = partition_count::partitions(&rows, &tuning, &members).map_err(|e| failure(&e))?;
+            if options.partitions.is_some() || wanted <= tuning.partitions {
                 break (context, rows);
             }
             tuning.partitions = wanted;
         };
-        let plan = writing(rows, &planned.dataset, preparing, done, tuning.partitions).map_err(|e| failure(&e))?;
-        let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan), &self.sight).await?;
+        let plan = plan_shard_writer(rows, &planned.dataset, options, done, tuning.partitions).map_err(|e| failure(&e))?;
+        let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan), &self.tracker).await?;
         query.wait(report).await?;
-        query.exchanged().await
+        query.final_stage_input_rows().await
     }
 
     /// Waits until at least one worker is available, and returns the available workers.
-    pub(super) async fn workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<Member> {
-        let mut changes = self.scheduler.changes();
+    pub(super) async fn wait_for_workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<QueryWorker> {
+        let mut changes = self.scheduler.subscribe_membership();
         loop {
-            let members = self.scheduler.members().await;
-            self.sight.lock().waits_for_worker = members.is_empty();
+            let members = self.scheduler.active_workers().await;
+            self.tracker.lock().waits_for_worker = members.is_empty();
             if !members.is_empty() {
                 return members;
             }
@@ -162,15 +163,20 @@ impl Queries {
     }
 
     /// Pins the files of the committed buckets and returns them as a dataset.
-    pub(super) async fn dataset(&self, from: &Dataset, area: &str, notes: &[Note]) -> Result<Dataset, DataError> {
-        let mut written = Written::new(from, area);
+    pub(super) async fn dataset_from_markers(
+        &self,
+        from: &Dataset,
+        area: &str,
+        markers: &[CommitMarker],
+    ) -> Result<Dataset, DataError> {
+        let mut written = MaterializedDatasetBuilder::new(from, area);
         let mut pins = Vec::new();
-        for file in notes.iter().flat_map(|note| &note.files) {
+        for file in markers.iter().flat_map(|marker| &marker.files) {
             pins.push(self.pin(written.location(&self.stores, &file.name)?, file));
         }
         let pinned: Vec<PinnedFile> = futures::stream::iter(pins).buffered(CONCURRENT_PINS).try_collect().await?;
-        for (pinned, file) in pinned.into_iter().zip(notes.iter().flat_map(|note| &note.files)) {
-            written.file(pinned, &file.groups);
+        for (pinned, file) in pinned.into_iter().zip(markers.iter().flat_map(|marker| &marker.files)) {
+            written.push_file(pinned, &file.groups);
         }
         written.dataset.check_shards()?;
         Ok(written.dataset)
@@ -188,40 +194,45 @@ impl Queries {
     /// Returns the mode in which a query that ran out of memory is run again. Returns `error` if another run cannot help.
     pub(super) async fn retry_mode(&self, mode: MemoryMode, error: DataError) -> Result<MemoryMode, DataError> {
         let DataError::Memory { message, .. } = &error else { return Err(error) };
-        let next = mode.fall_back(&self.scheduler.members().await, message);
+        let next = mode.fall_back(&self.scheduler.active_workers().await, message);
         next.ok_or(error)
     }
 }
 
 fn snapshot_bytes(dataset: &Dataset) -> u64 {
-    let Source::Query(tables) = &dataset.source else { return 0 };
+    let DatasetSource::Query(tables) = &dataset.source else { return 0 };
     tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size))
 }
 
 /// Returns the number of hash bits that form the bucket number. It depends only on the snapshot.
-pub(super) fn bits(dataset: &Dataset) -> u32 {
-    let Source::Query(_) = &dataset.source else { return 0 };
-    bucket_bits(snapshot_bytes(dataset), FEWEST)
+pub(super) fn dataset_bucket_bits(dataset: &Dataset) -> u32 {
+    let DatasetSource::Query(_) = &dataset.source else { return 0 };
+    bucket_bits(snapshot_bytes(dataset), MIN_BUCKETS)
 }
 
-fn bucket_bits(bytes: u64, fewest: u64) -> u32 {
-    bytes.div_ceil(BUCKET_BYTES).clamp(fewest, MOST).next_power_of_two().trailing_zeros()
+fn bucket_bits(bytes: u64, min_buckets: u64) -> u32 {
+    bytes.div_ceil(BUCKET_BYTES).clamp(min_buckets, MAX_BUCKETS).next_power_of_two().trailing_zeros()
 }
 
 /// Extends the plan `rows` with bucketing, a shuffle by bucket, and the shard writer.
-fn writing(
+fn plan_shard_writer(
     rows: Arc<dyn ExecutionPlan>,
     dataset: &Dataset,
-    preparing: &Preparing,
-    done: &[Note],
+    options: &PrepareQueryOptions,
+    done: &[CommitMarker],
     partitions: usize,
 ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-    let bits = preparing.result_bytes.map_or_else(|| bits(dataset), |bytes| bucket_bits(bytes, 1));
-    let buckets = Buckets { by: Placing::of(dataset), bits, done: done.iter().map(|note| note.bucket).collect() };
+    let bits = options.result_bytes.map_or_else(|| dataset_bucket_bits(dataset), |bytes| bucket_bits(bytes, 1));
+    let buckets = BucketSpec { by: RowOrdering::for_dataset(dataset), bits, done: done.iter().map(|note| note.bucket).collect() };
     let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(rows, buckets)?);
-    let bucket = Column::new_with_schema(BUCKET, &bucketed.schema())?;
-    let spread = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
-    let exchanged = Arc::new(RepartitionExec::try_new(bucketed, spread)?);
-    let writing = Writing { area: preparing.area.clone(), by: Placing::of(dataset), shard_rows: dataset.shard_rows, whole: None };
-    Ok(Arc::new(ShardsExec::new(exchanged, writing)))
+    let bucket = Column::new_with_schema(BUCKET_COLUMN, &bucketed.schema())?;
+    let partitioning = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
+    let shuffled = Arc::new(RepartitionExec::try_new(bucketed, partitioning)?);
+    let writing = ShardWriterOptions {
+        area: options.area.clone(),
+        by: RowOrdering::for_dataset(dataset),
+        shard_rows: dataset.shard_rows,
+        whole: None,
+    };
+    Ok(Arc::new(ShardsExec::new(shuffled, writing)))
 }

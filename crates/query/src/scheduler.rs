@@ -26,35 +26,37 @@ use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
 use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 use datafusion::prelude::SessionContext;
-use sheaf_dataflow::session::create_session;
+use sheaf_sql::session::create_session;
 use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 
-use super::codec::Codec;
+use super::codec::SheafPhysicalCodec;
 use super::config::{self, MAX_MESSAGE_BYTES};
-use super::gate::{Aside, Gate, Member, Members, Seat, Server};
-use super::sight::{self, Sight, StageState};
-use crate::sight::graph::task_rows;
-use sheaf_dataflow::error::DataError;
+use super::progress::{self, QueryProgressTracker, StageState};
+use super::scheduler_auth::{
+    BallistaSchedulerServer, ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker,
+};
+use crate::progress::graph::task_rows;
 use sheaf_dataflow::query::QueryProgress;
-use sheaf_dataflow::stores::Stores;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
 /// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
-const SIGNALS: usize = 1024;
+const CHANNEL_CAPACITY: usize = 1024;
 /// Maximum number of attempts for a task that fails with transient errors.
-const TRIES: usize = 8;
+const MAX_TASK_ATTEMPTS: usize = 8;
 /// Maximum number of attempts to cancel a query, 100 ms apart.
-const CANCELS: usize = 600;
+const MAX_CANCEL_ATTEMPTS: usize = 600;
 /// Interval between checks of whether a draining worker is still needed.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A timeout that never expires in practice, because the coordinator reports worker losses explicitly.
 const NEVER_SECONDS: u64 = 10 * 365 * 86_400;
 
 /// A notification that is pushed to workers without waiting for their next poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Signal {
+pub enum QuerySignal {
     /// New tasks may be available.
-    Work,
+    TasksAvailable,
     /// The tasks of this query must be canceled.
     Cancel(String),
     /// This query has ended, so its shuffle data can be removed.
@@ -63,29 +65,29 @@ pub enum Signal {
 
 /// Schedules the tasks of distributed queries on workers. Cheap to clone.
 #[derive(Clone)]
-pub struct Scheduler {
-    pub(super) server: Server,
-    members: Members,
-    aside: Arc<Aside>,
-    signals: broadcast::Sender<Signal>,
+pub struct QueryScheduler {
+    pub(super) server: BallistaSchedulerServer,
+    members: QueryWorkerRegistry,
+    excluded: Arc<ExcludedExecutors>,
+    signals: broadcast::Sender<QuerySignal>,
     /// A counter that is incremented on every membership change.
     changes: watch::Sender<u64>,
     /// Broadcasts the executor ID of each lost worker.
     losses: broadcast::Sender<String>,
     /// The execution graphs of ad-hoc queries, whose shuffle data is not replicated, by query ID.
-    questions: Arc<Mutex<BTreeMap<String, Graph>>>,
+    adhoc_queries: Arc<Mutex<BTreeMap<String, SharedExecutionGraph>>>,
 }
 
 /// Ballista's execution graph of a query, which holds its stages and tasks.
-type Graph = Arc<RwLock<ExecutionGraphBox>>;
+type SharedExecutionGraph = Arc<RwLock<ExecutionGraphBox>>;
 
-impl Scheduler {
+impl QueryScheduler {
     /// Starts the scheduler, initially without workers.
-    pub async fn start(stores: &Stores) -> Result<Self, DataError> {
-        let (signals, _) = broadcast::channel(SIGNALS);
-        let told = signals.clone();
+    pub async fn start(stores: &StoreRegistry) -> Result<Self, DataError> {
+        let (signals, _) = broadcast::channel(CHANNEL_CAPACITY);
+        let sender = signals.clone();
         let session_stores = stores.clone();
-        let sessions: SessionBuilder = Arc::new(move |config| Ok(config::state(&session_stores, config, 0)));
+        let sessions: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_stores, config, 0)));
         let settings = SchedulerConfig {
             scheduling_policy: TaskSchedulingPolicy::PullStaged,
             executor_timeout_seconds: NEVER_SECONDS,
@@ -96,33 +98,38 @@ impl Scheduler {
             task_distribution: TaskDistributionPolicy::RoundRobin,
             grpc_server_max_decoding_message_size: MAX_MESSAGE_BYTES as u32,
             grpc_server_max_encoding_message_size: MAX_MESSAGE_BYTES as u32,
-            task_max_failures: TRIES,
-            override_physical_codec: Some(Arc::new(Codec::checking(&create_session(stores, 0)))),
-            override_config_producer: Some(Arc::new(config::base)),
+            task_max_failures: MAX_TASK_ATTEMPTS,
+            override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&create_session(stores, 0)))),
+            override_config_producer: Some(Arc::new(config::base_config)),
             override_session_builder: Some(Arc::clone(&sessions)),
-            job_id_generator: Some(Arc::new(Names::new())),
+            job_id_generator: Some(Arc::new(QueryIdGenerator::new())),
             // Sending fails while there is no worker to receive the signal, which is harmless.
-            on_work_available: Some(Arc::new(move |_| drop(told.send(Signal::Work)))),
+            on_work_available: Some(Arc::new(move |_| drop(sender.send(QuerySignal::TasksAvailable)))),
             ..SchedulerConfig::default()
         };
         let settings = Arc::new(settings);
-        let cluster = BallistaCluster::new_memory(settings.scheduler_id.clone(), sessions, Arc::new(config::base));
-        let server: Server = create_scheduler(cluster, settings).await.map_err(|e| DataError::internal("query engine", e))?;
+        let cluster = BallistaCluster::new_memory(settings.scheduler_id.clone(), sessions, Arc::new(config::base_config));
+        let server: BallistaSchedulerServer =
+            create_scheduler(cluster, settings).await.map_err(|e| DataError::internal("query engine", e))?;
         Ok(Self {
             server,
             members: Arc::new(RwLock::new(BTreeMap::new())),
-            aside: Arc::default(),
+            excluded: Arc::default(),
             signals,
             changes: watch::Sender::new(0),
-            losses: broadcast::channel(SIGNALS).0,
-            questions: Arc::default(),
+            losses: broadcast::channel(CHANNEL_CAPACITY).0,
+            adhoc_queries: Arc::default(),
         })
     }
 
     /// Returns the gRPC routes that the coordinator serves to workers.
     pub fn routes(&self) -> Routes {
-        let gate = Gate { server: self.server.clone(), members: Arc::clone(&self.members), aside: Arc::clone(&self.aside) };
-        let service = SchedulerGrpcServer::new(gate)
+        let guarded = GuardedScheduler {
+            server: self.server.clone(),
+            members: Arc::clone(&self.members),
+            excluded: Arc::clone(&self.excluded),
+        };
+        let service = SchedulerGrpcServer::new(guarded)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Routes::new(service)
@@ -130,33 +137,33 @@ impl Scheduler {
 
     /// Returns the workers that are temporarily excluded after a worker-local failure, with the error of each, by
     /// worker ID.
-    pub fn set_aside(&self) -> BTreeMap<u64, String> {
-        self.aside.reasons()
+    pub fn excluded_workers(&self) -> BTreeMap<u64, String> {
+        self.excluded.reasons()
     }
 
     /// Subscribes to future signals.
-    pub fn signals(&self) -> broadcast::Receiver<Signal> {
+    pub fn subscribe_signals(&self) -> broadcast::Receiver<QuerySignal> {
         self.signals.subscribe()
     }
 
     /// Registers a worker under an executor ID that no earlier session has used.
-    pub async fn joined(&self, name: &str, member: Member) {
-        self.members.write().await.insert(name.to_owned(), Seat { member, leaving: false });
+    pub async fn add_worker(&self, name: &str, member: QueryWorker) {
+        self.members.write().await.insert(name.to_owned(), RegisteredWorker { member, draining: false });
         self.changes.send_modify(|n| *n += 1);
     }
 
     /// Stops assigning tasks to a worker, and waits until it runs none and no ad-hoc query needs its shuffle data.
     ///
     /// The worker can then be removed without any recomputation.
-    pub async fn leaving(&self, name: &str) {
+    pub async fn drain_worker(&self, name: &str) {
         // Polls hold this lock while they assign tasks, so the worker gets no task after this point.
         match self.members.write().await.get_mut(name) {
-            Some(seat) => seat.leaving = true,
+            Some(registered) => registered.draining = true,
             None => return,
         }
         self.changes.send_modify(|n| *n += 1);
-        while self.needs(name).await {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while self.is_worker_needed(name).await {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 
@@ -164,35 +171,35 @@ impl Scheduler {
     ///
     /// If all workers are draining, an unfinished query cannot continue anyway, so only the data of finished queries
     /// counts.
-    async fn needs(&self, name: &str) -> bool {
+    async fn is_worker_needed(&self, name: &str) -> bool {
         for running in self.server.state.task_manager.get_running_job_cache().values() {
             let graph = running.execution_graph.read().await;
             if graph.running_tasks().iter().any(|task| task.executor_id == name) {
                 return true;
             }
         }
-        let others = self.members.read().await.values().any(|seat| !seat.leaving);
-        let questions: Vec<Graph> = self.questions().values().cloned().collect();
-        for graph in questions {
+        let has_active_worker = self.members.read().await.values().any(|registered| !registered.draining);
+        let graphs: Vec<SharedExecutionGraph> = self.lock_adhoc_queries().values().cloned().collect();
+        for graph in graphs {
             let graph = graph.read().await;
-            if has_rows(&graph, name) && (others || is_computed(&graph)) {
+            if holds_shuffle_data(&graph, name) && (has_active_worker || all_stages_succeeded(&graph)) {
                 return true;
             }
         }
         false
     }
 
-    fn questions(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Graph>> {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_adhoc_queries(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, SharedExecutionGraph>> {
+        self.adhoc_queries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a worker. Its later polls are rejected, and its running tasks are reassigned.
-    pub async fn lost(&self, name: &str) {
+    pub async fn remove_worker(&self, name: &str) {
         let mut members = self.members.write().await;
         if members.remove(name).is_none() {
             return;
         }
-        self.give_back(name).await;
+        self.requeue_running_tasks(name).await;
         drop(members);
         let removed = self.server.state.executor_manager.remove_executor(name, Some("it left the cluster".to_owned())).await;
         if let Err(error) = removed {
@@ -201,48 +208,54 @@ impl Scheduler {
         self.changes.send_modify(|n| *n += 1);
         // Sending fails if there is no subscriber, which is harmless.
         drop(self.losses.send(name.to_owned()));
-        drop(self.signals.send(Signal::Work));
+        drop(self.signals.send(QuerySignal::TasksAvailable));
     }
 
     /// Subscribes to the executor IDs of workers that are lost from now on.
-    pub(super) fn losses(&self) -> broadcast::Receiver<String> {
+    pub(super) fn subscribe_losses(&self) -> broadcast::Receiver<String> {
         self.losses.subscribe()
     }
 
     /// Returns the current workers, excluding those that are draining.
-    pub async fn members(&self) -> Vec<Member> {
-        self.members.read().await.values().filter(|seat| !seat.leaving).map(|seat| seat.member).collect()
+    pub async fn active_workers(&self) -> Vec<QueryWorker> {
+        self.members.read().await.values().filter(|registered| !registered.draining).map(|registered| registered.member).collect()
     }
 
     /// Subscribes to membership changes.
-    pub(super) fn changes(&self) -> watch::Receiver<u64> {
+    pub(super) fn subscribe_membership(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
     /// Marks the tasks that a worker was running for retry.
     ///
     /// Its finished tasks are not repeated: their output is read from the replica, or the whole query restarts.
-    async fn give_back(&self, name: &str) {
+    async fn requeue_running_tasks(&self, name: &str) {
         for (job, running) in self.server.state.task_manager.get_running_job_cache().iter() {
             let mut graph = running.execution_graph.write().await;
             let tasks = graph.running_tasks();
             let lost: Vec<TaskStatus> =
-                tasks.iter().filter(|t| t.executor_id == name).map(|t| lost_task(job, t, &graph)).collect();
+                tasks.iter().filter(|t| t.executor_id == name).map(|t| lost_task_status(job, t, &graph)).collect();
             if lost.is_empty() {
                 continue;
             }
             // These failures do not count toward the retry limits, so the limits passed here have no effect.
-            if let Err(error) = graph.update_task_status(&nobody(name), lost, TRIES, TRIES) {
+            if let Err(error) = graph.update_task_status(&placeholder_metadata(name), lost, MAX_TASK_ATTEMPTS, MAX_TASK_ATTEMPTS)
+            {
                 tracing::error!(%error, query = %job, "failed to reassign the tasks of a lost worker");
             }
         }
     }
 
     /// Submits an ad-hoc query, and tracks it so that draining workers stay while it needs their shuffle data.
-    pub(super) async fn ask(&self, context: SessionContext, plan: &SubmitPlan, sight: &Sight) -> Result<Query, DataError> {
-        let query = self.submit("question", context, plan, sight).await?;
+    pub(super) async fn submit_adhoc(
+        &self,
+        context: SessionContext,
+        plan: &SubmitPlan,
+        tracker: &QueryProgressTracker,
+    ) -> Result<RunningQuery, DataError> {
+        let query = self.submit("question", context, plan, tracker).await?;
         if let Some(graph) = &query.graph {
-            self.questions().insert(query.id.to_string(), Arc::clone(graph));
+            self.lock_adhoc_queries().insert(query.id.to_string(), Arc::clone(graph));
         }
         Ok(query)
     }
@@ -253,14 +266,21 @@ impl Scheduler {
         name: &str,
         context: SessionContext,
         plan: &SubmitPlan,
-        sight: &Sight,
-    ) -> Result<Query, DataError> {
+        tracker: &QueryProgressTracker,
+    ) -> Result<RunningQuery, DataError> {
         let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
         let (sender, statuses) = mpsc::channel(16);
         let id = self.server.submit_plan(name, Arc::new(context), plan, Some(sender)).await.map_err(failed)?;
-        let mut query =
-            Query { id, statuses, scheduler: self.clone(), graph: None, sight: sight.clone(), found: None, ended: false };
-        query.find().await;
+        let mut query = RunningQuery {
+            id,
+            statuses,
+            scheduler: self.clone(),
+            graph: None,
+            tracker: tracker.clone(),
+            outcome: None,
+            ended: false,
+        };
+        query.capture_graph().await;
         Ok(query)
     }
 }
@@ -268,21 +288,21 @@ impl Scheduler {
 /// Generates query IDs from a random per-process prefix and a counter.
 ///
 /// Ballista's default generator is not used because it keeps a thread that wakes up every millisecond.
-struct Names {
+struct QueryIdGenerator {
     process: [u64; 2],
     next: AtomicU64,
 }
 
-impl Names {
+impl QueryIdGenerator {
     fn new() -> Self {
         // Each `RandomState` has its own keys, which are seeded by the operating system.
-        let drawn = || RandomState::new().hash_one(std::process::id());
-        Self { process: [drawn(), drawn()], next: AtomicU64::new(0) }
+        let random = || RandomState::new().hash_one(std::process::id());
+        Self { process: [random(), random()], next: AtomicU64::new(0) }
     }
 }
 
 #[async_trait]
-impl JobIdGenerator for Names {
+impl JobIdGenerator for QueryIdGenerator {
     async fn next_id(&self) -> String {
         let [high, low] = self.process;
         format!("{high:016x}{low:016x}-{}", self.next.fetch_add(1, Ordering::Relaxed))
@@ -290,7 +310,7 @@ impl JobIdGenerator for Names {
 }
 
 /// Returns whether the worker has completed a task in any stage of the query, and thus holds shuffle data for it.
-fn has_rows(graph: &ExecutionGraphBox, name: &str) -> bool {
+fn holds_shuffle_data(graph: &ExecutionGraphBox, name: &str) -> bool {
     let wrote = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(done) if done.executor_id == name);
     graph.stages().values().any(|stage| match stage {
         ExecutionStage::Running(stage) => stage.task_infos.iter().any(wrote),
@@ -300,12 +320,12 @@ fn has_rows(graph: &ExecutionGraphBox, name: &str) -> bool {
 }
 
 /// Returns whether all stages of a query have succeeded.
-fn is_computed(graph: &ExecutionGraphBox) -> bool {
+fn all_stages_succeeded(graph: &ExecutionGraphBox) -> bool {
     graph.stages().values().all(|stage| matches!(stage, ExecutionStage::Successful(_)))
 }
 
 /// Returns a retryable failure status for a task whose worker was lost. It does not count toward the retry limit.
-fn lost_task(
+fn lost_task_status(
     job: &JobId,
     task: &ballista_scheduler::state::execution_graph::RunningTaskInfo,
     graph: &ExecutionGraphBox,
@@ -332,7 +352,7 @@ fn lost_task(
     }
 }
 
-fn nobody(name: &str) -> ExecutorMetadata {
+fn placeholder_metadata(name: &str) -> ExecutorMetadata {
     ExecutorMetadata {
         id: name.to_owned(),
         host: String::new(),
@@ -344,19 +364,19 @@ fn nobody(name: &str) -> ExecutorMetadata {
 }
 
 /// A handle to a submitted query. Dropping it cancels the query and removes its shuffle data.
-pub(super) struct Query {
+pub(super) struct RunningQuery {
     /// Ballista's job ID for the query.
     pub(super) id: JobId,
     statuses: mpsc::Receiver<JobStatus>,
-    scheduler: Scheduler,
-    graph: Option<Graph>,
-    sight: Sight,
+    scheduler: QueryScheduler,
+    graph: Option<SharedExecutionGraph>,
+    tracker: QueryProgressTracker,
     /// The locations of the final stage's output, or the error, once the query has ended.
-    found: Option<Result<Vec<PartitionLocation>, DataError>>,
+    outcome: Option<Result<Vec<PartitionLocation>, DataError>>,
     ended: bool,
 }
 
-impl Query {
+impl RunningQuery {
     /// Waits for the query to end, calling `progress` periodically, and returns the locations of the final stage's
     /// output.
     ///
@@ -367,7 +387,7 @@ impl Query {
     ) -> Result<Vec<PartitionLocation>, DataError> {
         let mut ticks = tokio::time::interval(Duration::from_millis(200));
         loop {
-            if let Some(found) = self.found.take() {
+            if let Some(found) = self.outcome.take() {
                 return found;
             }
             tokio::select! {
@@ -376,18 +396,18 @@ impl Query {
                                     self.ended = true;
                                     let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
                                     let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
-                                    self.found = Some(locations.map_err(failed));
-                                    progress(self.progress().await);
+                                    self.outcome = Some(locations.map_err(failed));
+                                    progress(self.update_progress().await);
                                 }
                                 Some(job_status::Status::Failed(failed)) => {
                                     self.ended = true;
-                                    self.found = Some(Err(super::failure(&failed.error)));
-            self.progress().await;
+                                    self.outcome = Some(Err(super::parse_task_error(&failed.error)));
+            self.update_progress().await;
                                 }
                                 Some(_) => {}
                                 None => return Err(DataError::internal("query engine", "the scheduler dropped the query without reporting a result")),
                             },
-                            _ = ticks.tick() => progress(self.progress().await),
+                            _ = ticks.tick() => progress(self.update_progress().await),
                         }
         }
     }
@@ -395,7 +415,7 @@ impl Query {
     /// Waits until the query is planned and retains its execution graph, which Ballista drops when the query ends.
     ///
     /// If planning fails there is no graph, and the status channel either receives the error or closes.
-    async fn find(&mut self) {
+    async fn capture_graph(&mut self) {
         while self.graph.is_none() && self.statuses.is_empty() && !self.statuses.is_closed() {
             let jobs = self.scheduler.server.state.task_manager.get_running_job_cache();
             self.graph = jobs.get(&self.id).map(|job| Arc::clone(&job.execution_graph));
@@ -404,32 +424,32 @@ impl Query {
     }
 
     /// Returns whether the worker holds shuffle data of this query. Assumes that it does if the graph is unknown.
-    pub(super) async fn has_rows_of(&self, name: &str) -> bool {
+    pub(super) async fn has_data_on(&self, name: &str) -> bool {
         match &self.graph {
             Some(graph) => {
                 let graph = graph.read().await;
-                has_rows(&graph, name)
+                holds_shuffle_data(&graph, name)
             }
             None => true,
         }
     }
 
     /// Returns the query's current progress, and publishes its stages to the progress tracker.
-    async fn progress(&self) -> QueryProgress {
+    async fn update_progress(&self) -> QueryProgress {
         let Some(graph) = &self.graph else { return QueryProgress::default() };
-        let stages = sight::stages(&*graph.read().await);
+        let stages = progress::collect_stage_progress(&*graph.read().await);
         let progress = QueryProgress {
             stages: stages.len() as u32,
             stages_done: stages.iter().filter(|stage| stage.state == StageState::Done).count() as u32,
             tasks: stages.iter().map(|stage| stage.tasks).sum(),
             tasks_done: stages.iter().map(|stage| stage.tasks_done).sum(),
         };
-        self.sight.lock().stages = stages;
+        self.tracker.lock().stages = stages;
         progress
     }
 
     /// Returns the number of rows that were shuffled into the final stage. The query must have succeeded.
-    pub(super) async fn exchanged(&self) -> Result<u64, DataError> {
+    pub(super) async fn final_stage_input_rows(&self) -> Result<u64, DataError> {
         let missing = || DataError::internal("query engine", "the stages of a finished query are not known");
         let graph = self.graph.as_ref().ok_or_else(missing)?;
         let graph = graph.read().await;
@@ -444,28 +464,28 @@ impl Query {
     }
 }
 
-impl Drop for Query {
+impl Drop for RunningQuery {
     fn drop(&mut self) {
         let (id, scheduler, ended) = (self.id.clone(), self.scheduler.clone(), self.ended);
-        self.sight.lock().stop();
-        scheduler.questions().remove(id.as_str());
+        self.tracker.lock().stop();
+        scheduler.lock_adhoc_queries().remove(id.as_str());
         // Sending fails if there is no worker, in which case there is nothing to cancel.
-        drop(scheduler.signals.send(Signal::Cancel(id.to_string())));
+        drop(scheduler.signals.send(QuerySignal::Cancel(id.to_string())));
         tokio::spawn(async move {
             // A query that is still being planned cannot be canceled yet, so retry until it has ended.
-            for _ in 0..if ended { 0 } else { CANCELS } {
+            for _ in 0..if ended { 0 } else { MAX_CANCEL_ATTEMPTS } {
                 if let Err(error) = scheduler.server.cancel_job(id.clone()).await {
                     tracing::warn!(%error, query = %id, "failed to cancel a query");
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                drop(scheduler.signals.send(Signal::Cancel(id.to_string())));
+                drop(scheduler.signals.send(QuerySignal::Cancel(id.to_string())));
                 let status = scheduler.server.state.task_manager.get_job_status(&id).await.ok().flatten().and_then(|s| s.status);
                 if matches!(status, Some(job_status::Status::Failed(_) | job_status::Status::Successful(_))) {
                     break;
                 }
             }
-            drop(scheduler.signals.send(Signal::Ended(id.to_string())));
+            drop(scheduler.signals.send(QuerySignal::Ended(id.to_string())));
         });
     }
 }

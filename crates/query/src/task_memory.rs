@@ -7,17 +7,17 @@ use datafusion::common::Result;
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::prelude::SessionConfig;
-use sheaf_dataflow::physical::QuerySettings;
+use sheaf_sql::physical::QuerySettings;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Member;
-use super::bucket::external;
+use super::QueryWorker;
+use super::bucket::external_error;
 
 /// The source of a worker's query memory, which is reserved while any task runs.
 pub trait QueryMemory: Send + Sync {
     /// Reserves all memory that is available for queries. Returns its size in bytes and a guard that releases it when
     /// dropped.
-    fn hold(&self) -> (u64, Box<dyn Send + Sync>);
+    fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>);
 }
 
 /// Queries may use a worker's memory budget divided by this number.
@@ -36,7 +36,7 @@ fn slots_within(bytes: u64, threads: usize) -> usize {
     ((bytes / MIN_TASK_BYTES) as usize).clamp(1, threads.max(1))
 }
 
-impl Member {
+impl QueryWorker {
     /// Returns the number of query tasks that the worker runs at once: one per thread, or fewer if its memory is small.
     pub fn task_slots(&self) -> usize {
         slots_within(self.memory / QUERY_SHARE, self.threads as usize)
@@ -44,8 +44,8 @@ impl Member {
 }
 
 /// Returns the memory of one task on the smallest worker, in bytes.
-pub(super) fn task_bytes(members: &[Member]) -> usize {
-    let share = |member: &Member| member.memory / QUERY_SHARE / member.task_slots() as u64;
+pub(super) fn task_bytes(members: &[QueryWorker]) -> usize {
+    let share = |member: &QueryWorker| member.memory / QUERY_SHARE / member.task_slots() as u64;
     members.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
 }
 
@@ -62,7 +62,7 @@ pub(super) enum MemoryMode {
 
 impl MemoryMode {
     /// Returns the mode to try after a query ran out of memory in this one, and logs it. Returns `None` if no mode is left.
-    pub(super) fn fall_back(self, members: &[Member], why: &str) -> Option<Self> {
+    pub(super) fn fall_back(self, members: &[QueryWorker], why: &str) -> Option<Self> {
         let (next, change) = match self {
             Self::HashJoins => (Self::SortMergeJoins, "sort-merge joins"),
             Self::SortMergeJoins if members.iter().any(|member| member.task_slots() > 1) => {
@@ -114,13 +114,13 @@ impl TaskMemory {
     pub(super) async fn admit(&self, config: &SessionConfig) -> Result<OwnedSemaphorePermit> {
         let lease = self.lease();
         let slots = if is_exclusive(config) { lease.slots } else { 1 };
-        Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external)
+        Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external_error)
     }
 
     fn lease(&self) -> Arc<MemoryLease> {
         let mut current = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
         current.upgrade().unwrap_or_else(|| {
-            let (bytes, grant) = self.source.hold();
+            let (bytes, grant) = self.source.reserve_all();
             let slots = slots_within(bytes, self.slots);
             let permits = Arc::new(Semaphore::new(slots));
             let lease = Arc::new(MemoryLease { bytes: bytes as usize, slots, permits, _grant: grant });
@@ -197,16 +197,19 @@ mod tests {
     struct FixedMemory(u64);
 
     impl QueryMemory for FixedMemory {
-        fn hold(&self) -> (u64, Box<dyn Send + Sync>) {
+        fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
             (self.0, Box::new(()))
         }
     }
 
     #[test]
     fn workers_with_little_memory_have_fewer_slots_than_threads() {
-        let slots = |threads, mib: u64| Member { threads, memory: mib << 20 }.task_slots();
+        let slots = |threads, mib: u64| QueryWorker { threads, memory: mib << 20 }.task_slots();
         assert_eq!([slots(64, 0), slots(64, 200), slots(64, 960), slots(64, 1 << 20), slots(2, 960)], [1, 2, 10, 64, 2]);
-        assert_eq!(task_bytes(&[Member { threads: 64, memory: 960 << 20 }, Member { threads: 1, memory: 1 << 30 }]), 48 << 20);
+        assert_eq!(
+            task_bytes(&[QueryWorker { threads: 64, memory: 960 << 20 }, QueryWorker { threads: 1, memory: 1 << 30 }]),
+            48 << 20
+        );
     }
 
     #[tokio::test]
@@ -223,7 +226,7 @@ mod tests {
         drop(first);
         assert!(admit(true).is_none());
         drop(second);
-        let _alone = admit(true).unwrap().unwrap();
+        let _exclusive_permit = admit(true).unwrap().unwrap();
         assert!(admit(false).is_none());
     }
 }

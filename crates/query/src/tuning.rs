@@ -4,7 +4,7 @@ use crate::task_memory::MemoryMode;
 
 /// The execution settings of one query.
 #[derive(Debug, Clone)]
-pub(crate) struct Tuning {
+pub(crate) struct QueryTuning {
     /// The number of shuffle partitions.
     pub(crate) partitions: usize,
     /// The memory of one task on the smallest worker, in bytes.
@@ -12,5 +12,5 @@ pub(crate) struct Tuning {
     /// The trade-off between speed and memory for this query.
     pub(crate) mode: MemoryMode,
     /// The store directory to which shuffle data is replicated, or `None` to disable replication.
-    pub(crate) copies: Option<String>,
+    pub(crate) replica_dir: Option<String>,
 }

@@ -2,15 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::observation::{Observation, Verdict};
-use crate::registry::name_of;
+use crate::observation::{MonitoringObservation, ThresholdCheck};
+use crate::registry::model_name;
 
 /// Maximum number of violated thresholds in one alert.
-const LISTED: usize = 20;
+const MAX_LISTED_VIOLATIONS: usize = 20;
 
 /// The JSON body of a webhook request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Alert {
+pub struct WebhookAlert {
     /// An idempotency key, which stays the same when the alert is sent again.
     pub id: String,
     /// `limit_broken`, `limits_kept`, `promoted`, `not_promoted`, `job_failed` or `trigger_failed`.
@@ -20,38 +20,40 @@ pub struct Alert {
     /// The time at which the condition began, as RFC 3339 in UTC.
     pub since: String,
     /// The violated thresholds.
-    pub limits: Vec<Verdict>,
+    pub limits: Vec<ThresholdCheck>,
     /// The recommended action.
     pub advice: String,
     /// The whole alert in readable form. Chat tools display the `text` key.
     pub text: String,
 }
 
-impl Alert {
+impl WebhookAlert {
     /// Creates an alert that lists no thresholds.
-    pub fn new(id: String, event: &str, subject: &str, since: String, what: &str, advice: String) -> Self {
-        let text = format!("{what}\nRecommended action: {advice}");
+    pub fn new(id: String, event: &str, subject: &str, since: String, summary: &str, advice: String) -> Self {
+        let text = format!("{summary}\nRecommended action: {advice}");
         Self { id, event: event.to_owned(), subject: subject.to_owned(), since, limits: Vec::new(), advice, text }
     }
 
     /// Returns an alert if the observation violates a new threshold or resolves the last active violation.
-    pub fn of(seen: &Observation) -> Option<Self> {
-        let (id, model, name) = (seen.id.clone(), &seen.model, name_of(&seen.model));
-        if seen.standing.is_empty() && !seen.cleared.is_empty() {
+    pub fn from_observation(observation: &MonitoringObservation) -> Option<Self> {
+        let (id, model, name) = (observation.id.clone(), &observation.model, model_name(&observation.model));
+        if observation.standing.is_empty() && !observation.cleared.is_empty() {
             return Some(Self::new(
                 id,
                 "limits_kept",
                 model,
-                seen.at.clone(),
+                observation.at.clone(),
                 &format!("{model} is within all of its monitoring thresholds again"),
                 "none".into(),
             ));
         }
-        let what = seen.complaint().filter(|_| !seen.raised.is_empty())?;
+        let summary = observation.describe_violations().filter(|_| !observation.raised.is_empty())?;
         let advice = format!(
-            "Run `sheaf monitor {name} --history` to see the trend. If the data source of these columns is faulty, fix it. If the data has really changed, retrain on newer rows. If the problem began with this version, run `sheaf models rollback {name}`"
+            "Run `sheaf monitor {name} --history` to see the trend. If the data source of these columns is faulty, fix \
+             it. If the data has really changed, retrain on newer rows. If the problem began with this version, run `sheaf \
+             models rollback {name}`"
         );
-        let alert = Self::new(id, "limit_broken", model, seen.standing.values().min()?.clone(), &what, advice);
-        Some(Self { limits: seen.broken().take(LISTED).cloned().collect(), ..alert })
+        let alert = Self::new(id, "limit_broken", model, observation.standing.values().min()?.clone(), &summary, advice);
+        Some(Self { limits: observation.violations().take(MAX_LISTED_VIOLATIONS).cloned().collect(), ..alert })
     }
 }

@@ -4,12 +4,12 @@
 //! separately and are not hashed.
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::features::Op;
-use sheaf_dataflow::pipeline::Pipeline;
+use sheaf_dataflow::features::FeatureOp;
+use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_learn::model::Model;
 
-use crate::documents::Documents;
-use crate::fault::Fault;
+use crate::documents::DocumentStore;
+use crate::error::ExecutionError;
 use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical};
 
 /// Everything that is needed to score prepared rows.
@@ -18,13 +18,13 @@ use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical};
 /// that section in the error.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Artifact {
+pub struct ModelArtifact {
     /// The version of this document format.
     pub format_version: u32,
     /// The numeric version that produced the model.
     pub numeric_version: u32,
     /// The fitted feature steps, the feature schema and the target.
-    pub pipeline: Pipeline,
+    pub pipeline: FeaturePipeline,
     /// The model parameters.
     pub model: Model,
     /// For a linear model, the mean contribution of each feature to each score on the training data.
@@ -39,20 +39,20 @@ pub struct Artifact {
 
 /// The parts of an artifact that affect predictions. Format versions and the names and positions of steps are excluded.
 #[derive(Serialize)]
-struct Predicts<'a> {
-    ops: Vec<&'a Op>,
-    features: &'a Pipeline,
+struct HashedContent<'a> {
+    ops: Vec<&'a FeatureOp>,
+    features: &'a FeaturePipeline,
     model: &'a Model,
 }
 
 #[derive(Deserialize)]
-struct Head {
+struct FormatHeader {
     format_version: u32,
 }
 
-impl Artifact {
+impl ModelArtifact {
     /// Creates an artifact with the current format and numeric versions.
-    pub fn new(pipeline: Pipeline, model: Model) -> Self {
+    pub fn new(pipeline: FeaturePipeline, model: Model) -> Self {
         Self {
             format_version: FORMAT_VERSION,
             numeric_version: NUMERIC_VERSION,
@@ -64,34 +64,38 @@ impl Artifact {
     }
 
     /// Returns the model hash: the SHA-256 of the canonical JSON of the parts that affect predictions.
-    pub fn sha256(&self) -> Result<String, Fault> {
+    pub fn sha256(&self) -> Result<String, ExecutionError> {
         if let Some(stored) = &self.stored {
             return Ok(stored.clone());
         }
         let ops = self.pipeline.steps.iter().flat_map(|step| &step.ops).collect();
-        let features = Pipeline { steps: Vec::new(), ..self.pipeline.clone() };
-        let predicts = Predicts { ops, features: &features, model: &self.model };
-        canonical::hash(&predicts).map_err(|e| Fault::internal(format!("failed to hash the model: {e}")))
+        let features = FeaturePipeline { steps: Vec::new(), ..self.pipeline.clone() };
+        let content = HashedContent { ops, features: &features, model: &self.model };
+        canonical::hash(&content).map_err(|e| ExecutionError::internal(format!("failed to hash the model: {e}")))
     }
 
     /// Loads the artifact stored as `document` and verifies that its model hash is `sha256`.
-    pub async fn load(documents: &Documents, document: &str, sha256: &str) -> Result<Self, Fault> {
+    pub async fn load(documents: &DocumentStore, document: &str, sha256: &str) -> Result<Self, ExecutionError> {
         let bytes = documents.get_bytes(document).await?;
-        let unreadable = |e: serde_json::Error| Fault::internal(format!("failed to parse the model in document {document}: {e}"));
-        let Head { format_version } = serde_json::from_slice(&bytes).map_err(unreadable)?;
+        let unreadable =
+            |e: serde_json::Error| ExecutionError::internal(format!("failed to parse the model in document {document}: {e}"));
+        let FormatHeader { format_version } = serde_json::from_slice(&bytes).map_err(unreadable)?;
         let mut stored = None;
         if format_version == 1 {
-            let whole: serde_json::Value = serde_json::from_slice(&bytes).map_err(unreadable)?;
-            stored = Some(canonical::hash(&whole).map_err(unreadable)?);
+            let json: serde_json::Value = serde_json::from_slice(&bytes).map_err(unreadable)?;
+            stored = Some(canonical::hash(&json).map_err(unreadable)?);
         } else if format_version != FORMAT_VERSION {
-            return Err(Fault::internal(format!(
-                "the model has format version {format_version}, but this release supports only versions up to {FORMAT_VERSION}; upgrade Sheaf"
+            return Err(ExecutionError::internal(format!(
+                "the model has format version {format_version}, but this release supports only versions up to \
+                 {FORMAT_VERSION}; upgrade Sheaf"
             )));
         }
-        let artifact = Artifact { stored, ..serde_json::from_slice(&bytes).map_err(unreadable)? };
+        let artifact = ModelArtifact { stored, ..serde_json::from_slice(&bytes).map_err(unreadable)? };
         let found = artifact.sha256()?;
         if found != sha256 {
-            return Err(Fault::internal(format!("the model is corrupt: its hash is {found}, but its record expects {sha256}")));
+            return Err(ExecutionError::internal(format!(
+                "the model is corrupt: its hash is {found}, but its record expects {sha256}"
+            )));
         }
         Ok(artifact)
     }

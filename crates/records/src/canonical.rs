@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 /// Returns the hex-encoded SHA-256 of a value's canonical JSON.
 pub fn hash<T: Serialize>(value: &T) -> Result<String, serde_json::Error> {
-    Ok(hash_bytes(text(&serde_json::to_value(value)?).as_bytes()))
+    Ok(hash_bytes(to_canonical_json(&serde_json::to_value(value)?).as_bytes()))
 }
 
 /// Returns the hex-encoded SHA-256 of `bytes`.
@@ -22,13 +22,13 @@ pub fn hash_bytes(bytes: &[u8]) -> String {
 }
 
 /// Returns the canonical JSON of `value`.
-pub fn text(value: &Value) -> String {
+pub fn to_canonical_json(value: &Value) -> String {
     let mut out = String::new();
-    write(value, &mut out);
+    write_canonical(value, &mut out);
     out
 }
 
-fn write(value: &Value, out: &mut String) {
+fn write_canonical(value: &Value, out: &mut String) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Bool(b) => out.push_str(if *b { "true" } else { "false" }),
@@ -45,7 +45,7 @@ fn write(value: &Value, out: &mut String) {
                 if i > 0 {
                     out.push(',');
                 }
-                write(item, out);
+                write_canonical(item, out);
             }
             out.push(']');
         }
@@ -59,7 +59,7 @@ fn write(value: &Value, out: &mut String) {
                 }
                 out.push_str(&Value::String(key.clone()).to_string());
                 out.push(':');
-                write(&map[key], out);
+                write_canonical(&map[key], out);
             }
             out.push('}');
         }
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn floats_are_bits_and_keys_are_sorted() {
         let value: Value = serde_json::from_str(r#"{"b": 1.0, "a": [1, null, "x\"y", true], "c": -0.0}"#).unwrap();
-        assert_eq!(text(&value), r#"{"a":[1,null,"x\"y",true],"b":f3ff0000000000000,"c":f8000000000000000}"#);
+        assert_eq!(to_canonical_json(&value), r#"{"a":[1,null,"x\"y",true],"b":f3ff0000000000000,"c":f8000000000000000}"#);
     }
 
     #[test]

@@ -9,128 +9,131 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use sheaf_dataflow::stores::Stores;
+use sheaf_storage::stores::StoreRegistry;
 
 use crate::canonical::hash_bytes;
-use crate::fault::Fault;
-use crate::shelf::Shelf;
-pub use crate::shelf::join;
-use crate::{needs, retry};
+use crate::error::ExecutionError;
+use crate::json_store::JsonStore;
+pub use crate::json_store::join;
+use crate::{gc_roots, retry};
 
 /// Maximum number of documents in the in-memory cache.
-const REMEMBERED: usize = 512;
+const MAX_CACHED_DOCUMENTS: usize = 512;
 /// Documents that are larger than this are not cached.
-const REMEMBERED_BYTES: usize = 256 << 10;
+const MAX_CACHED_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// A content-addressed document store that caches small documents. Clones share the cache.
 #[derive(Clone)]
-pub struct Documents {
-    stores: Stores,
+pub struct DocumentStore {
+    stores: StoreRegistry,
     base: String,
-    seen: Arc<Mutex<BTreeMap<String, Bytes>>>,
+    cache: Arc<Mutex<BTreeMap<String, Bytes>>>,
 }
 
 /// Returns the bytes in `range`, clamped to the length of `bytes`.
-pub fn part(bytes: &Bytes, range: Range<u64>) -> Bytes {
-    let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
-    bytes.slice(place(range.start)..place(range.end))
+pub fn slice_clamped(bytes: &Bytes, range: Range<u64>) -> Bytes {
+    let clamp = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
+    bytes.slice(clamp(range.start)..clamp(range.end))
 }
 
-impl Documents {
+impl DocumentStore {
     /// Opens the documents under `base`, which is a directory or a URL prefix.
-    pub fn new(stores: Stores, base: impl Into<String>) -> Self {
-        Self { stores, base: base.into(), seen: Arc::default() }
+    pub fn new(stores: StoreRegistry, base: impl Into<String>) -> Self {
+        Self { stores, base: base.into(), cache: Arc::default() }
     }
 
     /// Stores a value as JSON and returns its hash.
-    pub async fn put<T: Serialize>(&self, value: &T) -> Result<String, Fault> {
-        let bytes = Bytes::from(serde_json::to_vec(value).map_err(|e| Fault::internal(format!("failed to serialize a document: {e}")))?);
+    pub async fn put<T: Serialize>(&self, value: &T) -> Result<String, ExecutionError> {
+        let bytes = Bytes::from(
+            serde_json::to_vec(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a document: {e}")))?,
+        );
         let hash = hash_bytes(&bytes);
         self.put_bytes(&hash, bytes).await?;
         Ok(hash)
     }
 
     /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.
-    pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), Fault> {
+    pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), ExecutionError> {
         let location = self.location(hash)?;
-        if !retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
+        if !retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
             // The document already exists. Rewrite it, so that its modification time tells the garbage collector that
             // it is in use. A collector that is already running may have checked earlier, so wait for it and restore
             // the document if it was removed.
-            retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
-            needs::outwait_cleaners(&Shelf { stores: self.stores.clone(), base: self.base.clone() }).await?;
-            if retry::store(|| self.stores.size(&location)).await?.is_none() {
-                retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
+            gc_roots::wait_for_collectors(&JsonStore { stores: self.stores.clone(), base: self.base.clone() }).await?;
+            if retry::with_store_retries(|| self.stores.size(&location)).await?.is_none() {
+                retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?;
             }
         }
-        self.remember(hash, bytes);
+        self.insert_into_cache(hash, bytes);
         Ok(())
     }
 
     /// Reads a document and verifies its hash.
-    pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, Fault> {
-        if let Some(bytes) = self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
+    pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, ExecutionError> {
+        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
             return Ok(bytes.clone());
         }
         let location = self.location(hash)?;
-        let bytes = retry::store(|| self.stores.get(&location)).await;
-        let bytes = bytes.map_err(|e| Fault::from(e).context(format!("read document {hash}")))?;
+        let bytes = retry::with_store_retries(|| self.stores.get(&location)).await;
+        let bytes = bytes.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))?;
         if hash_bytes(&bytes) != hash {
-            return Err(Fault::internal(format!("document {hash} is corrupt: its content does not match its hash")));
+            return Err(ExecutionError::internal(format!("document {hash} is corrupt: its content does not match its hash")));
         }
-        self.remember(hash, bytes.clone());
+        self.insert_into_cache(hash, bytes.clone());
         Ok(bytes)
     }
 
     /// Returns a byte range of a document and the document's total size. A range cannot be verified against the hash.
-    pub async fn piece(&self, hash: &str, range: Range<u64>) -> Result<(Bytes, u64), Fault> {
-        if let Some(bytes) = self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
-            return Ok((part(bytes, range), bytes.len() as u64));
+    pub async fn get_range(&self, hash: &str, range: Range<u64>) -> Result<(Bytes, u64), ExecutionError> {
+        if let Some(bytes) = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
+            return Ok((slice_clamped(bytes, range), bytes.len() as u64));
         }
         let location = self.location(hash)?;
-        let piece = retry::store(|| self.stores.get_range(&location, range.clone())).await;
-        piece.map_err(|e| Fault::from(e).context(format!("read document {hash}")))
+        let piece = retry::with_store_retries(|| self.stores.get_range(&location, range.clone())).await;
+        piece.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
     }
 
     /// Reads a document and deserializes it from JSON.
-    pub async fn get<T: DeserializeOwned>(&self, hash: &str) -> Result<T, Fault> {
+    pub async fn get<T: DeserializeOwned>(&self, hash: &str) -> Result<T, ExecutionError> {
         let bytes = self.get_bytes(hash).await?;
-        serde_json::from_slice(&bytes).map_err(|e| Fault::internal(format!("read document {hash}: {e}")))
+        serde_json::from_slice(&bytes).map_err(|e| ExecutionError::internal(format!("read document {hash}: {e}")))
     }
 
-    fn location(&self, hash: &str) -> Result<String, Fault> {
+    fn location(&self, hash: &str) -> Result<String, ExecutionError> {
         match hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()) {
             true => Ok(join(&self.base, &format!("objects/{hash}.json"))),
-            false => Err(Fault::internal(format!("`{hash}` is not a content hash"))),
+            false => Err(ExecutionError::internal(format!("`{hash}` is not a content hash"))),
         }
     }
 
-    fn remember(&self, hash: &str, bytes: Bytes) {
-        if bytes.len() > REMEMBERED_BYTES {
+    fn insert_into_cache(&self, hash: &str, bytes: Bytes) {
+        if bytes.len() > MAX_CACHED_DOCUMENT_BYTES {
             return;
         }
-        let mut seen = self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        if seen.len() >= REMEMBERED {
-            seen.clear();
+        let mut cache = self.cache.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if cache.len() >= MAX_CACHED_DOCUMENTS {
+            cache.clear();
         }
-        seen.insert(hash.to_owned(), bytes);
+        cache.insert(hash.to_owned(), bytes);
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_dataflow::stores::StoreOptions;
+    use sheaf_storage::stores::StoreOptions;
 
     use super::*;
 
-    fn documents(folder: &std::path::Path) -> Documents {
-        let stores = Stores::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
-        Documents::new(stores, folder.to_str().unwrap())
+    fn documents(folder: &std::path::Path) -> DocumentStore {
+        let stores =
+            StoreRegistry::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
+        DocumentStore::new(stores, folder.to_str().unwrap())
     }
 
     #[tokio::test]
-    async fn a_damaged_document_is_refused_and_healed_by_who_can_write_it() {
+    async fn corrupt_document_is_rejected_and_repaired_by_rewriting() {
         let folder = tempfile::tempdir().unwrap();
         let hash = documents(folder.path()).put(&"text").await.unwrap();
         let file = folder.path().join(format!("objects/{hash}.json"));

@@ -3,7 +3,7 @@
 /// The reason why the process exits. The discriminant is the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Exit {
+pub enum ExitReason {
     /// The command succeeded.
     Done = 0,
     /// The job failed because of its data, its deadline or an internal error.
@@ -28,8 +28,8 @@ pub enum Exit {
     Interrupted = 130,
 }
 
-impl From<Exit> for std::process::ExitCode {
-    fn from(exit: Exit) -> Self {
+impl From<ExitReason> for std::process::ExitCode {
+    fn from(exit: ExitReason) -> Self {
         std::process::ExitCode::from(exit as u8)
     }
 }

@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::checks::CheckOutcome;
-use sheaf_job::Param;
-use sheaf_learn::metrics::{ClassMetrics, Confusion, Curve};
-use sheaf_learn::model::Task;
+use sheaf_job::JobParam;
+use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
+use sheaf_learn::model::PredictionTask;
 
 use self::declare::result_structs;
 pub use self::evaluation::{
@@ -37,8 +37,8 @@ pub use self::model::{
 pub use self::nullable::NullableField;
 pub use self::timing::{PhaseDuration, PhaseTiming, StepTiming, WorkerSkew, WorkerTiming};
 pub use self::tuning::{CrossValidation, FoldMetric, TrialResult, TrialState, TuningSummary};
-use crate::observation::Observation;
-use crate::predict_request::Predict;
+use crate::observation::MonitoringObservation;
+use crate::predict_request::PredictRequest;
 
 /// The key in [`JobResult::rows`] for the rows that the job's query produced.
 pub const PREPARED_ROWS: &str = "prepared";
@@ -88,7 +88,7 @@ result_structs! {
         pub error: Option<String>,
         /// The job's parameters. Each value is an object whose only key is its type.
         #[serde(skip_serializing_if = "Option::is_none")]
-        pub params: Option<BTreeMap<String, Param>>,
+        pub params: Option<BTreeMap<String, JobParam>>,
         /// The trigger firing that started the job.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub trigger: Option<String>,
@@ -100,7 +100,7 @@ result_structs! {
         pub model: NullableField<ModelIdentity>,
         /// The task of an imported model.
         #[serde(skip_serializing_if = "Option::is_none")]
-        pub task: Option<Task>,
+        pub task: Option<PredictionTask>,
         /// The fingerprint of the input data.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub data: Option<String>,
@@ -136,10 +136,10 @@ result_structs! {
         pub classes: PerSplit<Vec<ClassMetrics>>,
         /// The confusion matrix of each data split.
         #[serde(skip_serializing_if = "Option::is_none")]
-        pub confusion: Option<PerSplit<Confusion>>,
+        pub confusion: Option<PerSplit<ConfusionMatrix>>,
         /// The points from which evaluation charts are drawn, by data split.
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-        pub curves: PerSplit<Curve>,
+        pub curves: PerSplit<EvaluationCurve>,
         /// Bootstrap confidence intervals of the metrics.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub intervals: Option<ConfidenceIntervals>,
@@ -166,7 +166,7 @@ result_structs! {
         pub promotion: Option<PromotionResult>,
         /// The monitoring observation of the scored rows.
         #[serde(skip_serializing_if = "Option::is_none")]
-        pub monitor: Option<Observation>,
+        pub monitor: Option<MonitoringObservation>,
         /// The locations that the job wrote.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub outputs: Option<Vec<String>>,
@@ -184,7 +184,7 @@ result_structs! {
 
 impl JobResult {
     /// Returns the result of a scoring job that wrote `rows` rows to `output`, without its id, timings and warnings.
-    pub fn from_prediction(request: &Predict, rows: u64, output: String) -> Self {
+    pub fn from_prediction(request: &PredictRequest, rows: u64, output: String) -> Self {
         let model = ModelIdentity {
             reference: Some(request.reference.clone()),
             sha256: request.model.clone(),

@@ -7,30 +7,30 @@
 pub mod alert;
 pub mod artifact;
 pub mod canonical;
-pub mod clean;
 pub mod documents;
+pub mod error;
 pub mod exit;
-pub mod fault;
-pub mod foreign;
+pub mod gc;
+pub mod gc_roots;
+pub mod job_request;
 pub mod job_result;
+pub mod json_store;
+pub mod model_import;
 mod model_origin;
-pub mod needs;
 pub mod observation;
 pub mod onnx;
-pub mod order;
 pub mod output;
 pub mod portable;
 mod predict_request;
 pub mod profile;
 pub mod registry;
 pub mod retry;
-pub mod shelf;
+pub mod stage_spec;
 pub mod trigger;
 pub mod versioned;
-pub mod work;
 
 /// Formats a Unix time in nanoseconds as records store it: RFC 3339 in UTC, to the second.
-pub fn written_time(ns: i64) -> String {
+pub fn format_rfc3339(ns: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(ns).to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
 }
 
@@ -51,9 +51,13 @@ pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
     "losses and Hessians of linear models differ in their last bits",
     "the trees of a forest are grown concurrently",
     "category smoothing depends on the variance that chance does not explain, and bins have at least three rows",
-    "trees handle small datasets better and place thresholds midway between values; forests sample splits differently and grow deeper; logistic regression switches to Newton's method if L-BFGS does not converge; groups are never divided between data splits; wrong results of some joins, windows and subqueries were fixed",
-    "k-means chooses its initial centers among means of rows; extra trees sample categorical splits uniformly; pruned partitions no longer affect column types",
-    "hyperparameter searches on large datasets compare penalties to seven digits and prune tree trials that cannot win; wrong results of some queries were fixed",
+    "trees handle small datasets better and place thresholds midway between values; forests sample splits differently and \
+     grow deeper; logistic regression switches to Newton's method if L-BFGS does not converge; groups are never divided \
+     between data splits; wrong results of some joins, windows and subqueries were fixed",
+    "k-means chooses its initial centers among means of rows; extra trees sample categorical splits uniformly; pruned \
+     partitions no longer affect column types",
+    "hyperparameter searches on large datasets compare penalties to seven digits and prune tree trials that cannot win; \
+     wrong results of some queries were fixed",
     "penalty searches on large datasets start on a subset of the rows",
     "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
      keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The provenance of an imported model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct ImportOrigin {
     /// The library with its version: `XGBoost 3.2.0`.
     pub library: String,
     /// The file name.

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::fault::Fault;
-use crate::shelf::Shelf;
+use crate::error::ExecutionError;
+use crate::json_store::JsonStore;
 use crate::versioned::VersionedRecord;
 
 /// The directory of the observations, relative to the store.
-pub const FOLDER: &str = "monitor";
+pub const OBSERVATIONS_DIR: &str = "monitor";
 /// The subject of the metrics that are computed over all labeled rows.
-pub const LABELLED: &str = "(labelled)";
+pub const LABELED_SUBJECT: &str = "(labelled)";
 /// Number of recent observations that are searched for a duplicate, and for the previous observation of the same model
 /// version.
-const RECENT: u64 = 32;
+const LOOKBACK: u64 = 32;
 /// Maximum number of violations that a message lists.
-const NAMED: usize = 20;
+const MAX_LISTED_VIOLATIONS: usize = 20;
 
 /// The result of monitoring one set of rows that a model has scored.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Observation {
+pub struct MonitoringObservation {
     /// A unique ID, which is the job's ID if a job made the observation.
     pub id: String,
     /// The model, as `NAME@VERSION`.
@@ -37,7 +37,7 @@ pub struct Observation {
     /// The metrics by subject and name. A subject is a column, a slice (`channel=web`) or [`LABELED_SUBJECT`].
     pub figures: BTreeMap<String, BTreeMap<String, f64>>,
     /// The thresholds that were checked.
-    pub limits: Vec<Verdict>,
+    pub limits: Vec<ThresholdCheck>,
     /// Notes on what could not be checked, and why.
     pub notes: Vec<String>,
     /// The active violations of this model version, each with the time at which it began.
@@ -52,7 +52,7 @@ pub struct Observation {
 
 /// The result of comparing one metric with its threshold.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct ThresholdCheck {
     /// The metric, such as `amount.psi` or `recall[channel=web]`.
     pub name: String,
     /// The metric's value, or `None` if the column no longer has any values.
@@ -67,7 +67,7 @@ pub struct Verdict {
     pub passed: bool,
 }
 
-impl std::fmt::Display for Verdict {
+impl std::fmt::Display for ThresholdCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Some(value) = self.value else { return write!(f, "{} has no value: the column is empty", self.name) };
         let wanted: Vec<String> = self
@@ -80,91 +80,93 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-impl Observation {
+impl MonitoringObservation {
     /// Returns the thresholds that are violated.
-    pub fn broken(&self) -> impl Iterator<Item = &Verdict> {
+    pub fn violations(&self) -> impl Iterator<Item = &ThresholdCheck> {
         self.limits.iter().filter(|limit| !limit.passed)
     }
 
     /// Describes the violations, one per line. Returns `None` if there are none.
-    pub fn complaint(&self) -> Option<String> {
-        let since = |limit: &Verdict| self.standing.get(&limit.name).unwrap_or(&self.at);
-        let mut lines: Vec<String> =
-            self.broken().map(|limit| format!("monitoring threshold of {} violated: {limit} (since {})", self.model, since(limit))).collect();
-        if lines.len() > NAMED {
-            let more = lines.split_off(NAMED).len();
+    pub fn describe_violations(&self) -> Option<String> {
+        let since = |limit: &ThresholdCheck| self.standing.get(&limit.name).unwrap_or(&self.at);
+        let mut lines: Vec<String> = self
+            .violations()
+            .map(|limit| format!("monitoring threshold of {} violated: {limit} (since {})", self.model, since(limit)))
+            .collect();
+        if lines.len() > MAX_LISTED_VIOLATIONS {
+            let more = lines.split_off(MAX_LISTED_VIOLATIONS).len();
             lines.push(format!("and {more} more"));
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
     /// Computes the active, new and resolved violations from those that were active before this observation.
-    fn follow(&mut self, mut standing: BTreeMap<String, String>) {
-        let broken: Vec<String> = self.broken().map(|limit| limit.name.clone()).collect();
-        let kept = self.limits.iter().map(|limit| &limit.name).filter(|name| !broken.contains(name));
-        self.cleared = kept.filter(|name| standing.remove(*name).is_some()).cloned().collect();
-        self.raised = broken.into_iter().filter(|name| !standing.contains_key(name)).collect();
-        standing.extend(self.raised.iter().map(|name| (name.clone(), self.at.clone())));
-        self.standing = standing;
+    fn update_violations(&mut self, mut active: BTreeMap<String, String>) {
+        let violated: Vec<String> = self.violations().map(|limit| limit.name.clone()).collect();
+        let passed = self.limits.iter().map(|limit| &limit.name).filter(|name| !violated.contains(name));
+        self.cleared = passed.filter(|name| active.remove(*name).is_some()).cloned().collect();
+        self.raised = violated.into_iter().filter(|name| !active.contains_key(name)).collect();
+        active.extend(self.raised.iter().map(|name| (name.clone(), self.at.clone())));
+        self.standing = active;
     }
 }
 
 /// The observations of all versions of one model.
-pub struct History<'a> {
-    shelf: &'a Shelf,
-    folder: String,
+pub struct ObservationLog<'a> {
+    store: &'a JsonStore,
+    directory: String,
 }
 
-impl<'a> History<'a> {
+impl<'a> ObservationLog<'a> {
     /// Opens the log of the model called `name`.
-    pub fn of(shelf: &'a Shelf, name: &str) -> Self {
-        Self { shelf, folder: format!("{FOLDER}/{name}") }
+    pub fn for_model(shelf: &'a JsonStore, name: &str) -> Self {
+        Self { store: shelf, directory: format!("{OBSERVATIONS_DIR}/{name}") }
     }
 
     /// Appends an observation, unless a recent one has the same ID, and returns it as stored.
-    pub async fn add(&self, mut observation: Observation) -> Result<Observation, Fault> {
+    pub async fn add(&self, mut observation: MonitoringObservation) -> Result<MonitoringObservation, ExecutionError> {
         loop {
             let last = self.last().await?;
-            let recent = self.up_to(last, RECENT).await?;
-            if let Some(there) = recent.iter().find(|there| there.id == observation.id) {
-                return Ok(there.clone());
+            let recent = self.up_to(last, LOOKBACK).await?;
+            if let Some(existing) = recent.iter().find(|existing| existing.id == observation.id) {
+                return Ok(existing.clone());
             }
-            observation.follow(
+            observation.update_violations(
                 recent
                     .into_iter()
-                    .rfind(|there| there.model == observation.model)
-                    .map(|there| there.standing)
+                    .rfind(|existing| existing.model == observation.model)
+                    .map(|existing| existing.standing)
                     .unwrap_or_default(),
             );
-            if self.shelf.create(&self.file(last + 1), &VersionedRecord::new(&observation)).await? {
-                self.shelf.write(&self.hint(), &(last + 1)).await?;
+            if self.store.create(&self.file(last + 1), &VersionedRecord::new(&observation)).await? {
+                self.store.write(&self.hint_file(), &(last + 1)).await?;
                 return Ok(observation);
             }
         }
     }
 
     /// Returns the number of the latest observation, or 0 if there is none.
-    pub async fn last(&self) -> Result<u64, Fault> {
-        let mut last = self.hinted().await?;
-        while self.shelf.bytes(&self.file(last + 1)).await?.is_some() {
+    pub async fn last(&self) -> Result<u64, ExecutionError> {
+        let mut last = self.read_hint().await?;
+        while self.store.read_bytes(&self.file(last + 1)).await?.is_some() {
             last += 1;
         }
         Ok(last)
     }
 
     /// Returns the observation with this number, or `None` if it does not exist or was garbage collected.
-    pub async fn get(&self, number: u64) -> Result<Option<Observation>, Fault> {
-        self.shelf.read_versioned(&self.file(number)).await
+    pub async fn get(&self, number: u64) -> Result<Option<MonitoringObservation>, ExecutionError> {
+        self.store.read_versioned(&self.file(number)).await
     }
 
     /// Returns the latest `limit` observations, oldest first.
-    pub async fn newest(&self, most: u64) -> Result<Vec<Observation>, Fault> {
-        self.up_to(self.last().await?, most).await
+    pub async fn newest(&self, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
+        self.up_to(self.last().await?, limit).await
     }
 
-    async fn up_to(&self, last: u64, most: u64) -> Result<Vec<Observation>, Fault> {
+    async fn up_to(&self, last: u64, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
         let mut found = Vec::new();
-        for number in last.saturating_sub(most) + 1..=last {
+        for number in last.saturating_sub(limit) + 1..=last {
             found.extend(self.get(number).await?);
         }
         Ok(found)
@@ -172,16 +174,16 @@ impl<'a> History<'a> {
 
     /// Returns the number of an observation at or shortly before the end of the log. This hint avoids listing the
     /// directory.
-    pub(crate) async fn hinted(&self) -> Result<u64, Fault> {
-        Ok(self.shelf.read(&self.hint()).await?.unwrap_or(0))
+    pub(crate) async fn read_hint(&self) -> Result<u64, ExecutionError> {
+        Ok(self.store.read(&self.hint_file()).await?.unwrap_or(0))
     }
 
-    fn hint(&self) -> String {
-        format!("{}/last.json", self.folder)
+    fn hint_file(&self) -> String {
+        format!("{}/last.json", self.directory)
     }
 
     fn file(&self, number: u64) -> String {
-        format!("{}/{number:09}.json", self.folder)
+        format!("{}/{number:09}.json", self.directory)
     }
 }
 
@@ -190,18 +192,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_stands_until_it_is_judged_and_kept() {
+    fn violation_stays_active_until_its_check_passes() {
         let mut standing = BTreeMap::new();
-        let mut look = |at: &str, limits: &[(&str, bool)]| {
-            let limits =
-                limits.iter().map(|(name, passed)| Verdict { name: (*name).into(), passed: *passed, ..Verdict::default() });
-            let mut seen = Observation { at: at.into(), limits: limits.collect(), ..Observation::default() };
-            seen.follow(standing.clone());
-            standing = seen.standing;
-            format!("+{} -{} {standing:?}", seen.raised.concat(), seen.cleared.concat())
+        let mut observe = |at: &str, limits: &[(&str, bool)]| {
+            let limits = limits.iter().map(|(name, passed)| ThresholdCheck {
+                name: (*name).into(),
+                passed: *passed,
+                ..ThresholdCheck::default()
+            });
+            let mut observation =
+                MonitoringObservation { at: at.into(), limits: limits.collect(), ..MonitoringObservation::default() };
+            observation.update_violations(standing.clone());
+            standing = observation.standing;
+            format!("+{} -{} {standing:?}", observation.raised.concat(), observation.cleared.concat())
         };
-        assert_eq!(look("1", &[("a", false), ("b", true)]), r#"+a - {"a": "1"}"#);
-        assert_eq!(look("2", &[("b", false)]), r#"+b - {"a": "1", "b": "2"}"#);
-        assert_eq!(look("3", &[("a", false), ("b", true)]), r#"+ -b {"a": "1"}"#);
+        assert_eq!(observe("1", &[("a", false), ("b", true)]), r#"+a - {"a": "1"}"#);
+        assert_eq!(observe("2", &[("b", false)]), r#"+b - {"a": "1", "b": "2"}"#);
+        assert_eq!(observe("3", &[("a", false), ("b", true)]), r#"+ -b {"a": "1"}"#);
     }
 }

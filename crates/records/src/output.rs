@@ -4,18 +4,18 @@
 //! replaced only if the same job wrote it. In append mode it is retained.
 
 mod delta;
-mod folder;
+mod directory;
 mod objects;
 
 use arrow::datatypes::SchemaRef;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::delta::write::is_table;
-use sheaf_dataflow::delta::{DeltaLayout, FileDescription};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::stores::{Stores, is_remote};
-use sheaf_job::{Format, JobError, Mode};
+use sheaf_formats::delta::write::is_table;
+use sheaf_formats::delta::{DeltaLayout, FileDescription};
+use sheaf_job::{JobError, TableFormat, WriteMode};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
 
-use crate::fault::{Fault, Kind};
+use crate::error::{ExecutionError, ExecutionErrorKind};
 
 /// The name of the commit marker, which lists the files of an output.
 const MARKER: &str = "_sheaf.json";
@@ -27,7 +27,7 @@ fn is_marker(name: &str) -> bool {
 
 /// The content of a commit marker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Marker {
+pub struct OutputMarker {
     /// The owner of the output. Only the same owner may replace it.
     pub writer: String,
     /// The ID of the run that wrote the output.
@@ -53,13 +53,13 @@ pub struct StagedFile {
 
 /// The destination of an output, and its owner.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct OutputTarget {
     /// The output directory, which is local or in an object store.
     pub to: String,
     /// The write mode, which determines what happens to existing rows.
-    pub mode: Mode,
+    pub mode: WriteMode,
     /// The format of an output that does not exist yet. The default is a directory of Parquet files.
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// The owner of the output, such as `predict of job NAME`.
     pub writer: String,
     /// The ID of this run.
@@ -68,103 +68,108 @@ pub struct Target {
 
 /// An output that is being written and has not been committed yet.
 #[derive(Debug)]
-pub enum Output {
+pub enum OutputCommitter {
     /// A local directory that is replaced by a rename.
-    Folder(folder::Folder),
+    Directory(directory::DirectoryCommitter),
     /// Files that are copied one by one into a directory or an object store.
-    Objects(objects::Objects),
+    Objects(objects::ObjectCommitter),
     /// A new version of a Delta table.
-    Delta(delta::Version),
+    Delta(delta::DeltaCommitter),
 }
 
 /// The protocol by which files are committed.
-enum Way {
-    Folder,
+enum CommitProtocol {
+    Directory,
     Objects,
     Delta,
 }
 
-impl Target {
+impl OutputTarget {
     /// Chooses the commit protocol. A directory rename is possible neither in an object store nor when appending.
-    async fn way(&self, stores: &Stores) -> Result<Way, Fault> {
-        stores.check_written(&self.to).map_err(refused)?;
+    async fn commit_protocol(&self, stores: &StoreRegistry) -> Result<CommitProtocol, ExecutionError> {
+        stores.check_writable(&self.to).map_err(denied_to_job_error)?;
         Ok(match (self.mode, is_remote(&self.to)) {
-            _ if self.format == Some(Format::Delta) => Way::Delta,
-            _ if is_table(stores, &stores.canonical(&self.to).map_err(refused)?).await? => Way::Delta,
-            (Mode::Append, _) | (_, true) => Way::Objects,
-            (_, false) => Way::Folder,
+            _ if self.format == Some(TableFormat::Delta) => CommitProtocol::Delta,
+            _ if is_table(stores, &stores.canonical(&self.to).map_err(denied_to_job_error)?).await? => CommitProtocol::Delta,
+            (WriteMode::Append, _) | (_, true) => CommitProtocol::Objects,
+            (_, false) => CommitProtocol::Directory,
         })
     }
 
     /// Returns the error that [`OutputTarget::open`] would return, without creating anything.
-    pub async fn check(&self, stores: &Stores) -> Result<(), Fault> {
-        match self.way(stores).await? {
-            Way::Folder => folder::check(stores, self),
-            Way::Objects => objects::check(stores, self).await,
-            Way::Delta => delta::check(stores, self).await,
+    pub async fn check(&self, stores: &StoreRegistry) -> Result<(), ExecutionError> {
+        match self.commit_protocol(stores).await? {
+            CommitProtocol::Directory => directory::check(stores, self),
+            CommitProtocol::Objects => objects::check(stores, self).await,
+            CommitProtocol::Delta => delta::check(stores, self).await,
         }
     }
 
     /// Returns whether the results go into a Delta table, existing or new.
-    pub async fn is_delta_table(&self, stores: &Stores) -> Result<bool, Fault> {
-        Ok(matches!(self.way(stores).await?, Way::Delta))
+    pub async fn is_delta_table(&self, stores: &StoreRegistry) -> Result<bool, ExecutionError> {
+        Ok(matches!(self.commit_protocol(stores).await?, CommitProtocol::Delta))
     }
 
     /// Checks during planning that a Delta table can store these columns.
     ///
     /// `is_complete` means that the rows have no other columns. A column of the null type is a placeholder for one
     /// whose type is not known yet.
-    pub async fn check_columns(&self, stores: &Stores, columns: SchemaRef, is_complete: bool) -> Result<(), Fault> {
-        match self.way(stores).await? {
-            Way::Delta => delta::check_columns(stores, self, columns, is_complete).await,
-            Way::Folder | Way::Objects => Ok(()),
+    pub async fn check_columns(
+        &self,
+        stores: &StoreRegistry,
+        columns: SchemaRef,
+        is_complete: bool,
+    ) -> Result<(), ExecutionError> {
+        match self.commit_protocol(stores).await? {
+            CommitProtocol::Delta => delta::check_columns(stores, self, columns, is_complete).await,
+            CommitProtocol::Directory | CommitProtocol::Objects => Ok(()),
         }
     }
 
     /// Starts writing. Fails if the location is not allowed, or if it would replace another owner's output.
-    pub async fn open(&self, stores: &Stores) -> Result<Output, Fault> {
-        Ok(match self.way(stores).await? {
-            Way::Folder => Output::Folder(folder::Folder::open(stores, self)?),
-            Way::Objects => Output::Objects(objects::Objects::open(stores, self).await?),
-            Way::Delta => Output::Delta(delta::Version::open(stores, self).await?),
+    pub async fn open(&self, stores: &StoreRegistry) -> Result<OutputCommitter, ExecutionError> {
+        Ok(match self.commit_protocol(stores).await? {
+            CommitProtocol::Directory => OutputCommitter::Directory(directory::DirectoryCommitter::open(stores, self)?),
+            CommitProtocol::Objects => OutputCommitter::Objects(objects::ObjectCommitter::open(stores, self).await?),
+            CommitProtocol::Delta => OutputCommitter::Delta(delta::DeltaCommitter::open(stores, self).await?),
         })
     }
 
     /// Returns the location and row count of the output if this run committed it before it was interrupted.
-    pub async fn written(&self, stores: &Stores) -> Result<Option<(String, u64)>, Fault> {
-        match self.way(stores).await? {
-            Way::Folder => folder::written(stores, self),
-            Way::Objects => objects::written(stores, self).await,
-            Way::Delta => delta::written(stores, self).await,
+    pub async fn find_committed(&self, stores: &StoreRegistry) -> Result<Option<(String, u64)>, ExecutionError> {
+        match self.commit_protocol(stores).await? {
+            CommitProtocol::Directory => directory::find_committed(stores, self),
+            CommitProtocol::Objects => objects::find_committed(stores, self).await,
+            CommitProtocol::Delta => delta::find_committed(stores, self).await,
         }
     }
 }
 
-impl Output {
+impl OutputCommitter {
     /// Returns the layout that the files must have if the output is a Delta table. Fails if the schema does not fit the
     /// table.
-    pub async fn plan_layout(&mut self, rows: SchemaRef) -> Result<Option<DeltaLayout>, Fault> {
+    pub async fn plan_layout(&mut self, rows: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
         match self {
             Self::Delta(version) => version.plan_layout(rows).await.map(Some),
-            Self::Folder(_) | Self::Objects(_) => Ok(None),
+            Self::Directory(_) | Self::Objects(_) => Ok(None),
         }
     }
 
     /// Returns the staging directory, to which workers write the files.
     pub fn staging(&self) -> String {
         match self {
-            Self::Folder(folder) => folder.staging().to_string_lossy().into_owned(),
+            Self::Directory(folder) => folder.staging().to_string_lossy().into_owned(),
             Self::Objects(objects) => objects.staging(),
             Self::Delta(version) => version.staging(),
         }
     }
 
     /// Commits the files and returns their location.
-    pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, Fault> {
+    pub async fn commit(self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
         let rows = files.iter().map(|file| file.rows).sum();
         let names = || files.iter().map(|file| file.name.clone()).collect();
         match self {
-            Self::Folder(folder) => folder.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
+            Self::Directory(folder) => folder.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
             Self::Objects(objects) => objects.commit(rows, names()).await,
             Self::Delta(version) => version.commit(files).await,
         }
@@ -174,7 +179,7 @@ impl Output {
     pub async fn discard(self) {
         match self {
             // Dropping the committer removes its staging directory.
-            Self::Folder(_) => {}
+            Self::Directory(_) => {}
             Self::Objects(objects) => objects.discard().await,
             Self::Delta(version) => version.discard().await,
         }
@@ -182,19 +187,19 @@ impl Output {
 }
 
 /// Converts a denied location to an error in the job file. Other errors keep their kind.
-fn refused(error: DataError) -> Fault {
+fn denied_to_job_error(error: DataError) -> ExecutionError {
     match error {
         DataError::Denied { location, reason, remedy } => {
             let error = JobError::at("", format!("{location}: {reason}"));
-            Fault::job(vec![JobError { hint: remedy, ..error }])
+            ExecutionError::job(vec![JobError { hint: remedy, ..error }])
         }
         other => other.into(),
     }
 }
 
 /// Returns the error for an existing output that must not be replaced.
-fn not_replaced(target: &str, why: &str) -> Fault {
-    Fault::new(Kind::Job, format!("cannot overwrite {target}: {why}; choose another output directory"))
+fn cannot_overwrite(target: &str, reason: &str) -> ExecutionError {
+    ExecutionError::new(ExecutionErrorKind::Job, format!("cannot overwrite {target}: {reason}; choose another output directory"))
 }
 
 #[cfg(test)]

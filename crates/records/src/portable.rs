@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::documents::Documents;
-use crate::fault::{Fault, Kind};
-use crate::registry::Record;
+use crate::documents::DocumentStore;
+use crate::error::{ExecutionError, ExecutionErrorKind};
+use crate::registry::ModelRecord;
 
 /// The bytes that every portable model file starts with.
-pub const BEGIN: &[u8] = b"{\"sheaf_model\":";
+pub const MAGIC_PREFIX: &[u8] = b"{\"sheaf_model\":";
 /// Version of the format.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Portable {
+struct PortableModel {
     sheaf_model: u32,
-    record: Record,
+    record: ModelRecord,
     /// The content of each document, by hash.
     documents: BTreeMap<String, String>,
 }
@@ -29,36 +29,41 @@ struct Portable {
 ///
 /// # Errors
 /// Returns an error if a document cannot be read.
-pub async fn pack(record: &Record, documents: &Documents) -> Result<Vec<u8>, Fault> {
+pub async fn pack(record: &ModelRecord, documents: &DocumentStore) -> Result<Vec<u8>, ExecutionError> {
     let mut texts = BTreeMap::new();
     for hash in std::iter::once(&record.artifact).chain(&record.training_profile) {
         let bytes = documents.get_bytes(hash).await?;
-        let text = String::from_utf8(bytes.to_vec()).map_err(|_| Fault::internal(format!("document {hash} is not valid UTF-8")))?;
+        let text = String::from_utf8(bytes.to_vec())
+            .map_err(|_| ExecutionError::internal(format!("document {hash} is not valid UTF-8")))?;
         texts.insert(hash.clone(), text);
     }
     // The name, version and exported files belong to this registry, so they are not copied.
-    let record = Record { name: None, version: None, exports: BTreeMap::new(), ..record.clone() };
-    let packed = Portable { sheaf_model: FORMAT, record, documents: texts };
-    serde_json::to_vec(&packed).map_err(|e| Fault::internal(format!("failed to serialize the model: {e}")))
+    let record = ModelRecord { name: None, version: None, exports: BTreeMap::new(), ..record.clone() };
+    let packed = PortableModel { sheaf_model: FORMAT, record, documents: texts };
+    serde_json::to_vec(&packed).map_err(|e| ExecutionError::internal(format!("failed to serialize the model: {e}")))
 }
 
 /// Stores the documents of a portable file and returns its record, which the caller then publishes.
 ///
 /// # Errors
 /// Returns an error if the file is corrupt or has an unsupported version, or if the store fails.
-pub async fn unpack(bytes: &[u8], documents: &Documents) -> Result<Record, Fault> {
-    let damaged = |what: String| Fault::new(Kind::Data, format!("the file is corrupt or truncated: {what}"));
-    let packed: Portable = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
+pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelRecord, ExecutionError> {
+    let corrupt =
+        |what: String| ExecutionError::new(ExecutionErrorKind::Data, format!("the file is corrupt or truncated: {what}"));
+    let packed: PortableModel = serde_json::from_slice(bytes).map_err(|e| corrupt(e.to_string()))?;
     if packed.sheaf_model != FORMAT {
-        let message = format!("the file has format version {}, but this release reads only version {FORMAT}; upgrade Sheaf", packed.sheaf_model);
-        return Err(Fault::new(Kind::Data, message));
+        let message = format!(
+            "the file has format version {}, but this release reads only version {FORMAT}; upgrade Sheaf",
+            packed.sheaf_model
+        );
+        return Err(ExecutionError::new(ExecutionErrorKind::Data, message));
     }
     for hash in std::iter::once(&packed.record.artifact).chain(&packed.record.training_profile) {
-        let text = packed.documents.get(hash).ok_or_else(|| damaged(format!("document {hash} is missing")))?;
+        let text = packed.documents.get(hash).ok_or_else(|| corrupt(format!("document {hash} is missing")))?;
         let bytes = Bytes::from(text.clone().into_bytes());
         let found = crate::canonical::hash_bytes(&bytes);
         if found != *hash {
-            return Err(damaged(format!("document {hash} does not match its hash")));
+            return Err(corrupt(format!("document {hash} does not match its hash")));
         }
         documents.put_bytes(hash, bytes).await?;
     }

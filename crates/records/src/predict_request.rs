@@ -1,13 +1,13 @@
 //! The request for a batch prediction job.
 
 use serde::{Deserialize, Serialize};
-use sheaf_job::{Details, Format, Job, Mode};
+use sheaf_job::{Job, PredictionDetails, TableFormat, WriteMode};
 
-use crate::output::Target;
+use crate::output::OutputTarget;
 
 /// A request to score rows with a model and write the predictions as Parquet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Predict {
+pub struct PredictRequest {
     /// The model's tables (some of them replaced), `prepare` query, parameters and column roles. Nothing is trained.
     pub job: Job,
     /// The model hash.
@@ -19,11 +19,11 @@ pub struct Predict {
     /// The output directory, which is local or in an object store.
     pub to: String,
     /// The write mode, which determines what happens to existing rows.
-    #[serde(default, skip_serializing_if = "Mode::is_default")]
-    pub mode: Mode,
+    #[serde(default, skip_serializing_if = "WriteMode::is_default")]
+    pub mode: WriteMode,
     /// The format of an output that does not exist yet. The default is a directory of Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub format: Option<Format>,
+    pub format: Option<TableFormat>,
     /// The prepared columns that are copied to the output in addition to the key.
     pub keep: Vec<String>,
     /// The owner that may later replace the output. The default is any prediction with a model of the same name.
@@ -31,21 +31,21 @@ pub struct Predict {
     pub writer: Option<String>,
     /// The additional columns that are written with the predictions.
     #[serde(default)]
-    pub details: Details,
+    pub details: PredictionDetails,
     /// An immutable reference to the model, if the job's `monitor` section monitors the scored rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<String>,
 }
 
-impl Predict {
+impl PredictRequest {
     /// Returns the owner that may later replace the output.
     pub fn writer(&self) -> String {
-        let of_model = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
-        self.writer.clone().unwrap_or_else(of_model)
+        let default_writer = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
+        self.writer.clone().unwrap_or_else(default_writer)
     }
 
     /// Returns the output target of the run that `token` identifies.
-    pub fn target(&self, token: String) -> Target {
-        Target { to: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
+    pub fn target(&self, token: String) -> OutputTarget {
+        OutputTarget { to: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
     }
 }

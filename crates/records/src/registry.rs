@@ -13,26 +13,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::reading::{self, TableReading};
-use sheaf_dataflow::stores::Stores;
+use sheaf_dataflow::read_options::{self, TableReadOptions};
 use sheaf_job::Job;
-use sheaf_job::reading::Rules;
-use sheaf_learn::trees::importance::Importance;
+use sheaf_job::read_rules::ReadRules;
+use sheaf_learn::trees::importance::FeatureImportance;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
 use crate::canonical::hash_bytes;
-use crate::documents::Documents;
-use crate::exit::Exit;
-use crate::fault::Fault;
+use crate::documents::DocumentStore;
+use crate::error::ExecutionError;
+use crate::exit::ExitReason;
 use crate::job_result::JobResult;
-use crate::model_origin::Origin;
-use crate::shelf::Shelf;
+use crate::json_store::JsonStore;
+use crate::model_origin::ImportOrigin;
 use crate::versioned::VersionedRecord;
-pub use aliases::{Change, Reason, before};
+pub use aliases::{AliasChange, AliasChangeReason, rollback_stack};
 
 /// The metadata of a model: its lineage, its results and the hash of its artifact.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct ModelRecord {
     /// The name in the registry, or `None` if the model is not published.
     pub name: Option<String>,
     /// The version, starting at 1, or `None` if the model is not published.
@@ -61,7 +61,7 @@ pub struct Record {
     pub coefficients: Option<BTreeMap<String, f64>>,
     /// Feature importances, for tree models.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub importances: Option<BTreeMap<String, Importance>>,
+    pub importances: Option<BTreeMap<String, FeatureImportance>>,
     /// Cluster centers on the raw scale of the features, largest cluster first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub centres: Option<Vec<BTreeMap<String, f64>>>,
@@ -70,34 +70,34 @@ pub struct Record {
     pub warm_start: Option<ModelId>,
     /// The provenance of an imported model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub imported: Option<Origin>,
+    pub imported: Option<ImportOrigin>,
     /// The exported files, by format name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub exports: BTreeMap<String, Export>,
+    pub exports: BTreeMap<String, ExportedFile>,
     /// The reader settings and column types of the training tables.
     ///
     /// Older models have none. Their tables are read with the first version of the rules, and types are inferred from
     /// each file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub tables: Vec<TableReading>,
+    pub tables: Vec<TableReadOptions>,
     /// The hash of the training profile document ([`crate::profile`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub training_profile: Option<String>,
 }
 
-impl Record {
+impl ModelRecord {
     /// Returns an immutable reference to the model: `NAME@VERSION`, or its job ID if it is not published.
-    pub fn pinned(&self) -> String {
-        ModelId::of(&self.job_id, self).pinned()
+    pub fn pinned_reference(&self) -> String {
+        ModelId::from_record(&self.job_id, self).pinned_reference()
     }
 
     /// Returns whether this model can replace `other` in production.
     ///
     /// That requires the same model hash, the same settings for reading, preparing and monitoring rows, and every
     /// export of `other`.
-    fn stands_for(&self, other: &Record) -> bool {
-        let at_work = |record: &Record| {
-            let Job { mut params, mut tables, prepare, columns, monitor, .. } = record.remembered_job();
+    fn is_equivalent_to(&self, other: &ModelRecord) -> bool {
+        let scoring_settings = |record: &ModelRecord| {
+            let Job { mut params, mut tables, prepare, columns, monitor, .. } = record.job_with_inferred_tables();
             // Scoring always replaces the path of a single table. With several tables, some may keep their paths.
             if tables.iter().filter(|table| table.sql.is_none()).count() == 1 {
                 tables.iter_mut().for_each(|table| table.path.clear());
@@ -109,24 +109,24 @@ impl Record {
         };
         self.sha256 == other.sha256
             && other.exports.keys().all(|format| self.exports.contains_key(format))
-            && at_work(self) == at_work(other)
+            && scoring_settings(self) == scoring_settings(other)
     }
 
     /// Returns the job with the table settings that training inferred, so that new files are read like the training
     /// files.
-    pub fn remembered_job(&self) -> Job {
-        reading::remembered(self.job.clone(), &self.tables)
+    pub fn job_with_inferred_tables(&self) -> Job {
+        read_options::with_training_read_options(self.job.clone(), &self.tables)
     }
 
     /// Returns the version of the rules for reading the model's input files.
-    pub fn rules(&self) -> Rules {
-        self.tables.first().map_or(Rules::FIRST, |table| table.reading)
+    pub fn reading_rules(&self) -> ReadRules {
+        self.tables.first().map_or(ReadRules::FIRST, |table| table.reading)
     }
 }
 
 /// A file that holds a model in another format, such as ONNX.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Export {
+pub struct ExportedFile {
     /// The path of the file, relative to the store.
     pub file: String,
     /// The size of the file.
@@ -146,25 +146,25 @@ pub enum RegistryError {
     Usage(String),
     /// The store failed.
     #[error("{0}")]
-    Store(#[from] Fault),
+    Store(#[from] ExecutionError),
 }
 
 impl RegistryError {
     /// Returns the exit code for this error.
-    pub fn exit(&self) -> Exit {
+    pub fn exit(&self) -> ExitReason {
         match self {
-            RegistryError::NotFound(_) => Exit::NotFound,
-            RegistryError::Usage(_) => Exit::Usage,
-            RegistryError::Store(_) => Exit::Failed,
+            RegistryError::NotFound(_) => ExitReason::NotFound,
+            RegistryError::Usage(_) => ExitReason::Usage,
+            RegistryError::Store(_) => ExitReason::Failed,
         }
     }
 }
 
-impl From<RegistryError> for Fault {
+impl From<RegistryError> for ExecutionError {
     fn from(error: RegistryError) -> Self {
         match error {
             RegistryError::Store(fault) => fault,
-            other => Fault::new(crate::fault::Kind::Job, other.to_string()),
+            other => ExecutionError::new(crate::error::ExecutionErrorKind::Job, other.to_string()),
         }
     }
 }
@@ -177,31 +177,31 @@ impl From<DataError> for RegistryError {
 
 /// The version that a job is about to write, or has written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Claim {
+struct VersionClaim {
     name: String,
     version: u32,
 }
 
 /// The model registry of one store. It is cheap to clone.
 #[derive(Clone)]
-pub struct Registry {
-    shelf: Shelf,
+pub struct ModelRegistry {
+    store: JsonStore,
 }
 
-impl Registry {
+impl ModelRegistry {
     /// Opens the registry under `base`.
-    pub fn new(stores: Stores, base: impl Into<String>) -> Self {
-        Self { shelf: Shelf { stores, base: base.into() } }
+    pub fn new(stores: StoreRegistry, base: impl Into<String>) -> Self {
+        Self { store: JsonStore { stores, base: base.into() } }
     }
 
     /// Returns the document store at the same location.
-    pub fn documents(&self) -> Documents {
-        Documents::new(self.shelf.stores.clone(), &self.shelf.base)
+    pub fn documents(&self) -> DocumentStore {
+        DocumentStore::new(self.store.stores.clone(), &self.store.base)
     }
 
     /// Returns the underlying JSON store.
-    pub fn shelf(&self) -> &Shelf {
-        &self.shelf
+    pub fn json_store(&self) -> &JsonStore {
+        &self.store
     }
 
     /// Publishes a model under the next free version and returns the stored record.
@@ -209,44 +209,48 @@ impl Registry {
     /// Concurrent publishers never get the same version, because records are written with put-if-absent. A job that
     /// publishes again, for example after a crash, gets the record that it already published. If an equivalent model
     /// exists, it keeps its version and becomes the latest again.
-    pub async fn publish(&self, name: &str, record: Record) -> Result<Record, RegistryError> {
+    pub async fn publish(&self, name: &str, record: ModelRecord) -> Result<ModelRecord, RegistryError> {
         let claim_file = format!("jobs/{}/published.json", record.job_id);
-        let earlier: Option<Claim> = self.shelf.read(&claim_file).await?;
+        let earlier: Option<VersionClaim> = self.store.read(&claim_file).await?;
         let mut version = match earlier.filter(|claim| claim.name == name) {
             Some(claim) => claim.version,
             None => {
                 let versions = self.versions(name).await?;
                 let last = versions.last().copied().unwrap_or(0);
-                if let Some(same) = self.same(name, &versions, &record).await {
-                    self.shelf.write(&latest_file(name, last), &same.version).await?;
+                if let Some(same) = self.find_equivalent(name, &versions, &record).await {
+                    self.store.write(&latest_file(name, last), &same.version).await?;
                     return Ok(same);
                 }
                 last + 1
             }
         };
         loop {
-            self.shelf.write(&claim_file, &Claim { name: name.to_owned(), version }).await?;
-            let record = Record { name: Some(name.to_owned()), version: Some(version), ..record.clone() };
-            if self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await? {
+            self.store.write(&claim_file, &VersionClaim { name: name.to_owned(), version }).await?;
+            let record = ModelRecord { name: Some(name.to_owned()), version: Some(version), ..record.clone() };
+            if self.store.create(&version_file(name, version), &VersionedRecord::new(&record)).await? {
                 return Ok(record);
             }
             // The version exists. It is ours if an earlier attempt crashed or the store responded late. Otherwise
             // another job took it.
-            let there: Option<Record> = self.shelf.read_versioned(&version_file(name, version)).await?;
-            if let Some(there) = there.filter(|there| there.job_id == record.job_id || there.stands_for(&record)) {
-                return Ok(there);
+            let existing: Option<ModelRecord> = self.store.read_versioned(&version_file(name, version)).await?;
+            if let Some(existing) =
+                existing.filter(|existing| existing.job_id == record.job_id || existing.is_equivalent_to(&record))
+            {
+                return Ok(existing);
             }
             version += 1;
         }
     }
 
     /// Returns the newest of `versions` that is equivalent to `record`.
-    async fn same(&self, name: &str, versions: &[u32], record: &Record) -> Option<Record> {
+    async fn find_equivalent(&self, name: &str, versions: &[u32], record: &ModelRecord) -> Option<ModelRecord> {
         for version in versions.iter().rev() {
-            match self.shelf.read_versioned::<Record>(&version_file(name, *version)).await {
-                Ok(Some(there)) if there.stands_for(record) => return Some(there),
+            match self.store.read_versioned::<ModelRecord>(&version_file(name, *version)).await {
+                Ok(Some(existing)) if existing.is_equivalent_to(record) => return Some(existing),
                 Ok(_) => {}
-                Err(error) => tracing::warn!(name, version, %error, "skipping an unreadable model version in the search for duplicates"),
+                Err(error) => {
+                    tracing::warn!(name, version, %error, "skipping an unreadable model version in the search for duplicates")
+                }
             }
         }
         None
@@ -255,57 +259,57 @@ impl Registry {
     /// Stores an exported model in the directory of `name`, before any record refers to it.
     ///
     /// The file is named after its content hash, so writing it again after a crash is harmless.
-    pub async fn export(&self, name: &str, format: &str, bytes: Bytes) -> Result<Export, RegistryError> {
+    pub async fn export(&self, name: &str, format: &str, bytes: Bytes) -> Result<ExportedFile, RegistryError> {
         let sha256 = hash_bytes(&bytes);
         let file = format!("models/{name}/{}.{format}", &sha256[..16]);
-        let export = Export { file, bytes: bytes.len() as u64, sha256 };
-        self.shelf.write_bytes(&export.file, bytes).await?;
+        let export = ExportedFile { file, bytes: bytes.len() as u64, sha256 };
+        self.store.write_bytes(&export.file, bytes).await?;
         Ok(export)
     }
 
     /// Stores a record in its job's directory, where the job ID resolves to it.
-    pub async fn keep(&self, record: &Record) -> Result<(), RegistryError> {
-        Ok(self.shelf.write(&format!("jobs/{}/model.json", record.job_id), &VersionedRecord::new(record)).await?)
+    pub async fn store_with_job(&self, record: &ModelRecord) -> Result<(), RegistryError> {
+        Ok(self.store.write(&format!("jobs/{}/model.json", record.job_id), &VersionedRecord::new(record)).await?)
     }
 
     /// Returns the versions of a model in ascending order.
     pub async fn versions(&self, name: &str) -> Result<Vec<u32>, RegistryError> {
-        Ok(self.shelf.numbered(&format!("models/{name}"), "").await?)
+        Ok(self.store.list_numbers(&format!("models/{name}"), "").await?)
     }
 
     /// Returns the names of all models.
     pub async fn names(&self) -> Result<Vec<String>, RegistryError> {
-        let files = self.shelf.list("models").await?;
+        let files = self.store.list("models").await?;
         let names: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.name.split_once('/')?.0)).collect();
         Ok(names.into_iter().map(str::to_owned).collect())
     }
 
     /// Returns every version of every model, sorted by name and then by version.
-    pub async fn list(&self) -> Result<Vec<Record>, RegistryError> {
+    pub async fn list(&self) -> Result<Vec<ModelRecord>, RegistryError> {
         let mut all = Vec::new();
         for name in self.names().await? {
             for version in self.versions(&name).await? {
-                all.extend(self.shelf.read_versioned(&version_file(&name, version)).await?);
+                all.extend(self.store.read_versioned(&version_file(&name, version)).await?);
             }
         }
         Ok(all)
     }
 
     /// Returns the record for `name@version`, `name@alias`, `name@latest`, `name` (the latest version) or a job ID.
-    pub async fn resolve(&self, reference: &str) -> Result<Record, RegistryError> {
-        let Some(version) = self.version_of(reference).await? else { return self.of_job(reference).await };
-        let name = name_of(reference);
-        if let Some(record) = self.shelf.read_versioned(&version_file(name, version)).await? {
+    pub async fn resolve(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
+        let Some(version) = self.resolve_version(reference).await? else { return self.resolve_job_id(reference).await };
+        let name = model_name(reference);
+        if let Some(record) = self.store.read_versioned(&version_file(name, version)).await? {
             return Ok(record);
         }
         Err(RegistryError::NotFound(format!(
             "model `{name}` has no version {version}; it has {}",
-            spans(&self.versions(name).await?)
+            describe_versions(&self.versions(name).await?)
         )))
     }
 
     /// Returns the version that a reference currently points to, or `None` if no model has that name.
-    pub async fn version_of(&self, reference: &str) -> Result<Option<u32>, RegistryError> {
+    pub async fn resolve_version(&self, reference: &str) -> Result<Option<u32>, RegistryError> {
         let (name, wanted) = reference.split_once('@').unwrap_or((reference, "latest"));
         if name.is_empty() || wanted.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
             return Err(RegistryError::Usage(format!(
@@ -316,27 +320,30 @@ impl Registry {
         let Some(last) = versions.last().copied() else { return Ok(None) };
         let version = match wanted.parse::<u32>() {
             Ok(version) => version,
-            Err(_) if wanted == "latest" => self.shelf.read(&latest_file(name, last)).await?.unwrap_or(last),
+            Err(_) if wanted == "latest" => self.store.read(&latest_file(name, last)).await?.unwrap_or(last),
             Err(_) => *self.aliases(name).await?.get(wanted).ok_or_else(|| {
-                RegistryError::NotFound(format!("model `{name}` has no alias `{wanted}`; it has {}", spans(&versions)))
+                RegistryError::NotFound(format!(
+                    "model `{name}` has no alias `{wanted}`; it has {}",
+                    describe_versions(&versions)
+                ))
             })?,
         };
         Ok(Some(version))
     }
 
-    async fn of_job(&self, reference: &str) -> Result<Record, RegistryError> {
-        if let Some(record) = self.shelf.read_versioned(&format!("jobs/{reference}/model.json")).await? {
+    async fn resolve_job_id(&self, reference: &str) -> Result<ModelRecord, RegistryError> {
+        if let Some(record) = self.store.read_versioned(&format!("jobs/{reference}/model.json")).await? {
             return Ok(record);
         }
         let names = self.names().await?;
         let known =
             if names.is_empty() { "the registry is empty".to_owned() } else { format!("known models: {}", names.join(", ")) };
-        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {known}", self.shelf.base)))
+        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {known}", self.store.base)))
     }
 }
 
 /// Returns the model name in a reference, which is the part before any `@`.
-pub fn name_of(reference: &str) -> &str {
+pub fn model_name(reference: &str) -> &str {
     reference.split_once('@').map_or(reference, |(name, _)| name)
 }
 
@@ -350,7 +357,7 @@ fn latest_file(name: &str, last: u32) -> String {
     format!("models/{name}/latest-{last:06}.json")
 }
 
-fn spans(versions: &[u32]) -> String {
+fn describe_versions(versions: &[u32]) -> String {
     match versions {
         [first, .., last] => format!("versions {first} to {last}"),
         [only] => format!("version {only}"),
@@ -375,7 +382,7 @@ pub struct ModelId {
 
 impl ModelId {
     /// Identifies the model of `record`, which `reference` resolved to.
-    pub fn of(reference: &str, record: &Record) -> Self {
+    pub fn from_record(reference: &str, record: &ModelRecord) -> Self {
         Self {
             reference: reference.to_owned(),
             name: record.name.clone(),
@@ -386,7 +393,7 @@ impl ModelId {
     }
 
     /// Returns an immutable reference: `NAME@VERSION` if the model is published, and the original reference otherwise.
-    pub fn pinned(&self) -> String {
+    pub fn pinned_reference(&self) -> String {
         match (&self.name, self.version) {
             (Some(name), Some(version)) => format!("{name}@{version}"),
             _ => self.reference.clone(),
@@ -398,16 +405,17 @@ impl ModelId {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use serde_json::json;
-    use sheaf_dataflow::stores::StoreOptions;
+    use sheaf_storage::stores::StoreOptions;
 
     use super::*;
 
-    fn registry(folder: &std::path::Path) -> Registry {
-        let stores = Stores::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
-        Registry::new(stores, folder.to_str().unwrap())
+    fn registry(folder: &std::path::Path) -> ModelRegistry {
+        let stores =
+            StoreRegistry::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
+        ModelRegistry::new(stores, folder.to_str().unwrap())
     }
 
-    fn record(job: &str) -> Record {
+    fn record(job: &str) -> ModelRecord {
         let text = json!({
             "name": null, "version": null, "sha256": job, "artifact": "a", "job_id": job, "created": "now",
             "job": {"version": 1, "name": "m", "tables": []}, "data_fingerprint": "d", "numeric_version": 1,
@@ -417,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_job_publishes_once() {
+    async fn publishing_is_idempotent_per_job() {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(1));
@@ -428,11 +436,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_model_has_one_version_and_is_the_latest_when_it_comes_again() {
+    async fn republished_model_keeps_its_version_and_becomes_latest() {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
         for (job, hash, version) in [("1", "a", 1), ("2", "b", 2), ("3", "a", 1), ("4", "b", 2), ("5", "a", 1), ("6", "c", 3)] {
-            let published = registry.publish("m", Record { sha256: hash.into(), ..record(job) }).await.unwrap();
+            let published = registry.publish("m", ModelRecord { sha256: hash.into(), ..record(job) }).await.unwrap();
             assert_eq!(published.version, Some(version));
             assert_eq!(registry.resolve("m@latest").await.unwrap().sha256, hash);
         }
@@ -442,43 +450,47 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_job_takes_an_alias_once_and_only_from_the_one_it_has_beaten() {
+    async fn alias_update_is_idempotent_and_checks_the_expected_version() {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
-        let job = |id: &str, instead_of| Reason { job: Some(id.into()), instead_of: Some(instead_of), ..Reason::default() };
+        let job = |id: &str, instead_of| AliasChangeReason {
+            job: Some(id.into()),
+            instead_of: Some(instead_of),
+            ..AliasChangeReason::default()
+        };
         assert!(registry.set_alias("m", "p", 1, &job("a", None)).await.unwrap());
         assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
         assert!(!registry.set_alias("m", "p", 3, &job("c", Some(1))).await.unwrap());
-        assert_eq!(before(&registry.history("m").await.unwrap(), "p"), [1]);
-        registry.set_alias("m", "p", 1, &Reason { rollback: true, ..Reason::default() }).await.unwrap();
+        assert_eq!(rollback_stack(&registry.history("m").await.unwrap(), "p"), [1]);
+        registry.set_alias("m", "p", 1, &AliasChangeReason { rollback: true, ..AliasChangeReason::default() }).await.unwrap();
         // Repeat the update, as a job does after a crash.
         assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
         assert_eq!(registry.aliases("m").await.unwrap()["p"], 1);
-        assert!(before(&registry.history("m").await.unwrap(), "p").is_empty());
+        assert!(rollback_stack(&registry.history("m").await.unwrap(), "p").is_empty());
     }
 
     #[tokio::test]
-    async fn an_export_stands_beside_the_versions_and_is_none() {
+    async fn exported_file_is_not_listed_as_a_version() {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
         let export = registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap();
         assert_eq!(registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap(), export);
         assert_eq!(std::fs::read(folder.path().join(&export.file)).unwrap(), b"model");
         let exports = BTreeMap::from([("onnx".to_owned(), export)]);
-        let published = registry.publish("m", Record { exports, ..record("a") }).await.unwrap();
+        let published = registry.publish("m", ModelRecord { exports, ..record("a") }).await.unwrap();
         assert_eq!((registry.versions("m").await.unwrap(), registry.names().await.unwrap()), (vec![1], vec!["m".to_owned()]));
         assert_eq!(registry.resolve("m").await.unwrap(), published);
     }
 
     #[tokio::test]
-    async fn aliases_of_several_writers_are_all_there() {
+    async fn concurrent_alias_updates_are_not_lost() {
         let folder = tempfile::tempdir().unwrap();
         let (one, two) = (registry(folder.path()), registry(folder.path()));
         // The alias file as the first release wrote it.
         std::fs::create_dir_all(folder.path().join("models/m")).unwrap();
         std::fs::write(folder.path().join("models/m/aliases.json"), r#"{"old": 1}"#).unwrap();
         let names: Vec<String> = (0..20).map(|i| format!("a{i}")).collect();
-        let reason = Reason::default();
+        let reason = AliasChangeReason::default();
         let set = names.iter().enumerate().map(|(i, name)| if i % 2 == 0 { &one } else { &two }.set_alias("m", name, 7, &reason));
         futures::future::try_join_all(set).await.unwrap();
         one.set_alias("m", "old", 2, &reason).await.unwrap();
@@ -489,11 +501,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_crash_between_claim_and_record_leaves_no_gap_and_takes_nobodys_version() {
+    async fn crash_after_claim_neither_skips_nor_overwrites_a_version() {
         let folder = tempfile::tempdir().unwrap();
         let registry = registry(folder.path());
-        let claim = Claim { name: "m".into(), version: 1 };
-        registry.shelf.write("jobs/a/published.json", &claim).await.unwrap();
+        let claim = VersionClaim { name: "m".into(), version: 1 };
+        registry.store.write("jobs/a/published.json", &claim).await.unwrap();
         // Another job publishes the claimed version first.
         assert_eq!(registry.publish("m", record("b")).await.unwrap().version, Some(1));
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(2));

@@ -6,35 +6,35 @@
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::time::Duration;
 
-use sheaf_dataflow::error::DataError;
+use sheaf_storage::error::DataError;
 use tracing::{debug, warn};
 
 /// Maximum number of attempts for a store call. The delays between them add up to at most about three seconds.
-const STORE_TRIES: u32 = 6;
+const MAX_STORE_ATTEMPTS: u32 = 6;
 
 /// Exponential backoff: the delay doubles after each attempt, up to a maximum.
 #[derive(Debug, Clone)]
-pub struct Backoff {
-    first: Duration,
-    longest: Duration,
+pub struct ExponentialBackoff {
+    initial_delay: Duration,
+    max_delay: Duration,
     tries: u32,
     jitter: std::hash::RandomState,
 }
 
-impl Backoff {
+impl ExponentialBackoff {
     /// Creates a backoff whose delays grow from about `first` to `longest`.
     pub fn new(first: Duration, longest: Duration) -> Self {
-        Self { first, longest, tries: 0, jitter: std::hash::RandomState::new() }
+        Self { initial_delay: first, max_delay: longest, tries: 0, jitter: std::hash::RandomState::new() }
     }
 
     /// Returns the next delay, which is chosen at random between half of the nominal delay and all of it.
-    pub fn pause(&mut self) -> Duration {
-        let whole = self.first.saturating_mul(1 << self.tries.min(20)).min(self.longest);
+    pub fn next_delay(&mut self) -> Duration {
+        let nominal = self.initial_delay.saturating_mul(1 << self.tries.min(20)).min(self.max_delay);
         let mut hasher = self.jitter.build_hasher();
         hasher.write_u32(self.tries);
         self.tries += 1;
         let share = hasher.finish() as f64 / u64::MAX as f64;
-        whole.mul_f64(0.5 + share / 2.0)
+        nominal.mul_f64(0.5 + share / 2.0)
     }
 
     /// Returns the number of delays since the last reset.
@@ -49,24 +49,24 @@ impl Backoff {
 }
 
 /// Calls a store, and retries retryable errors a bounded number of times. The caller reports the final error.
-pub async fn store<T, F>(call: impl FnMut() -> F) -> Result<T, DataError>
+pub async fn with_store_retries<T, F>(call: impl FnMut() -> F) -> Result<T, DataError>
 where
     F: Future<Output = Result<T, DataError>>,
 {
-    bounded(Backoff::new(Duration::from_millis(100), Duration::from_secs(2)), call).await
+    retry_with_backoff(ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2)), call).await
 }
 
-async fn bounded<T, F>(mut backoff: Backoff, mut call: impl FnMut() -> F) -> Result<T, DataError>
+async fn retry_with_backoff<T, F>(mut backoff: ExponentialBackoff, mut call: impl FnMut() -> F) -> Result<T, DataError>
 where
     F: Future<Output = Result<T, DataError>>,
 {
     loop {
         match call().await {
-            Err(error) if error.retryable() && backoff.tries() + 1 < STORE_TRIES => {
-                let pause = backoff.pause();
-                let ending = is_cancelled(&error);
-                let error = crate::fault::chain(&error);
-                if ending {
+            Err(error) if error.is_retryable() && backoff.tries() + 1 < MAX_STORE_ATTEMPTS => {
+                let pause = backoff.next_delay();
+                let is_shutdown = is_cancelled(&error);
+                let error = crate::error::format_error_chain(&error);
+                if is_shutdown {
                     debug!(%error, "store request cancelled by shutdown");
                 } else {
                     warn!(%error, tries = backoff.tries(), pause_ms = pause.as_millis() as u64, "store request failed; retrying");
@@ -92,47 +92,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_the_limit_and_start_again() {
+    fn delays_grow_to_the_maximum_and_reset() {
         let (first, longest) = (Duration::from_millis(100), Duration::from_secs(2));
-        let mut backoff = Backoff::new(first, longest);
-        let pauses: Vec<Duration> = (0..40).map(|_| backoff.pause()).collect();
+        let mut backoff = ExponentialBackoff::new(first, longest);
+        let pauses: Vec<Duration> = (0..40).map(|_| backoff.next_delay()).collect();
         for (i, pause) in pauses.iter().enumerate() {
-            let whole = first.saturating_mul(1 << i.min(20)).min(longest);
-            assert!(*pause >= whole / 2 && *pause <= whole, "pause {i} is {pause:?}");
+            let nominal = first.saturating_mul(1 << i.min(20)).min(longest);
+            assert!(*pause >= nominal / 2 && *pause <= nominal, "pause {i} is {pause:?}");
         }
         backoff.reset();
-        assert!(backoff.pause() <= first);
+        assert!(backoff.next_delay() <= first);
     }
 
     fn fails() -> DataError {
         DataError::Spill { action: "write", source: std::io::Error::from(std::io::ErrorKind::StorageFull) }
     }
 
-    fn quick() -> Backoff {
-        Backoff::new(Duration::from_micros(10), Duration::from_micros(100))
+    fn quick() -> ExponentialBackoff {
+        ExponentialBackoff::new(Duration::from_micros(10), Duration::from_micros(100))
     }
 
     #[tokio::test]
-    async fn a_store_that_recovers_is_waited_for_and_one_that_does_not_is_given_up() {
+    async fn only_retryable_errors_are_retried_up_to_the_limit() {
         let calls = Cell::new(0);
         let recovers = || async {
             calls.set(calls.get() + 1);
             if calls.get() < 4 { Err(fails()) } else { Ok(calls.get()) }
         };
-        assert_eq!(bounded(quick(), recovers).await.unwrap(), 4);
+        assert_eq!(retry_with_backoff(quick(), recovers).await.unwrap(), 4);
         calls.set(0);
         let never = || async {
             calls.set(calls.get() + 1);
             Err::<(), _>(fails())
         };
-        assert!(bounded(quick(), never).await.is_err());
-        assert_eq!(calls.get(), STORE_TRIES);
+        assert!(retry_with_backoff(quick(), never).await.is_err());
+        assert_eq!(calls.get(), MAX_STORE_ATTEMPTS);
         calls.set(0);
         let denied = || async {
             calls.set(calls.get() + 1);
             Err::<(), _>(DataError::NotFound { location: "/x".into() })
         };
-        assert!(bounded(quick(), denied).await.is_err());
+        assert!(retry_with_backoff(quick(), denied).await.is_err());
         assert_eq!(calls.get(), 1);
     }
 }

@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
-use sheaf_job::file::{self, Overrides, Source};
+use sheaf_job::file::{self, JobOverrides, JobSource};
 
 /// A rule that submits a job automatically.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Trigger {
+pub struct JobTrigger {
     /// The name, which is unique within a cluster.
     pub name: String,
     /// The condition that fires the trigger.
-    pub cause: Cause,
+    pub cause: TriggerCondition,
     /// The namespace of the submitted jobs.
     pub namespace: String,
     /// The priority of the submitted jobs.
@@ -25,7 +25,7 @@ pub struct Trigger {
 /// The condition that fires a trigger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub enum TriggerCondition {
     /// A cron schedule.
     Time {
         /// The cron expression.
@@ -59,13 +59,13 @@ pub enum Cause {
     },
 }
 
-impl std::fmt::Display for Cause {
+impl std::fmt::Display for TriggerCondition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Cause::Time { cron, zone, .. } => write!(f, "{cron} ({zone})"),
-            Cause::Files { folder, .. } => write!(f, "new files in {folder}"),
-            Cause::Job { name } => write!(f, "after {name}"),
-            Cause::Limit { model, .. } => write!(f, "threshold violation of {model}"),
+            TriggerCondition::Time { cron, zone, .. } => write!(f, "{cron} ({zone})"),
+            TriggerCondition::Files { folder, .. } => write!(f, "new files in {folder}"),
+            TriggerCondition::Job { name } => write!(f, "after {name}"),
+            TriggerCondition::Limit { model, .. } => write!(f, "threshold violation of {model}"),
         }
     }
 }
@@ -73,7 +73,7 @@ impl std::fmt::Display for Cause {
 /// A job file with its overrides and environment. It is parsed again for every firing, because `$now` may appear
 /// anywhere in it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Template {
+pub struct JobTemplate {
     /// The file's name.
     pub file: String,
     /// The content of the file.
@@ -88,19 +88,19 @@ pub struct Template {
     pub env: BTreeMap<String, String>,
 }
 
-impl Template {
+impl JobTemplate {
     /// Parses the job with `$now` set to `now_ns`. On failure, returns the rendered errors.
-    pub fn job(&self, now_ns: i64) -> Result<Job, String> {
-        let Template { file: name, text, base, set, tables, env } = self.clone();
-        let (source, env) = (Source { name, text }, Box::new(move |name: &str| env.get(name).cloned()));
-        let read = file::read(&source, &Overrides { set, tables, now_ns, env, base });
+    pub fn instantiate(&self, now_ns: i64) -> Result<Job, String> {
+        let JobTemplate { file: name, text, base, set, tables, env } = self.clone();
+        let (source, env) = (JobSource { name, text }, Box::new(move |name: &str| env.get(name).cloned()));
+        let read = file::read(&source, &JobOverrides { set, tables, now_ns, env, base });
         read.map(|file| file.job).map_err(|errors| file::render(&source, &errors, false))
     }
 }
 
 /// One firing of a trigger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Firing {
+pub struct TriggerFiring {
     /// The sequence number, starting at 1.
     pub number: u64,
     /// The value of `$now` for the job, in milliseconds since the Unix epoch.
@@ -137,10 +137,10 @@ pub enum FiringState {
 
 /// A trigger with its current status and recent firings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct TriggerStatus {
     /// The trigger's definition.
     #[serde(flatten)]
-    pub trigger: Trigger,
+    pub trigger: JobTrigger,
     /// The user who added the trigger.
     pub by: String,
     /// The next scheduled time of a cron trigger, in milliseconds since the Unix epoch.
@@ -148,5 +148,5 @@ pub struct Standing {
     /// The error that currently blocks the trigger.
     pub trouble: Option<String>,
     /// The most recent firings, oldest first.
-    pub firings: Vec<Firing>,
+    pub firings: Vec<TriggerFiring>,
 }

@@ -6,8 +6,8 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::fault::Fault;
-use crate::shelf::Shelf;
+use crate::error::ExecutionError;
+use crate::json_store::JsonStore;
 
 /// The version that this release writes, and the newest that it reads. Increase it when an older release would misread
 /// a file; adding an optional key does not require that.
@@ -38,14 +38,16 @@ struct VersionHeader {
     change: Option<Box<VersionHeader>>,
 }
 
-impl Shelf {
+impl JsonStore {
     /// Reads a versioned file. Returns `None` if it does not exist.
     ///
     /// # Errors
     /// The store fails, the file is malformed, or it has a newer format than this release reads.
-    pub(crate) async fn read_versioned<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Fault> {
-        let Some(bytes) = self.bytes(name).await? else { return Ok(None) };
-        parse_versioned(&bytes).map(Some).map_err(|reason| Fault::internal(format!("read {}: {reason}", self.location(name))))
+    pub(crate) async fn read_versioned<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ExecutionError> {
+        let Some(bytes) = self.read_bytes(name).await? else { return Ok(None) };
+        parse_versioned(&bytes)
+            .map(Some)
+            .map_err(|reason| ExecutionError::internal(format!("read {}: {reason}", self.location(name))))
     }
 }
 
@@ -65,15 +67,16 @@ fn parse_versioned<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use serde_json::{Value, json};
-    use sheaf_dataflow::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
-    use crate::observation::{History, Observation};
-    use crate::registry::{Reason, Record, Registry};
+    use crate::observation::{MonitoringObservation, ObservationLog};
+    use crate::registry::{AliasChangeReason, ModelRecord, ModelRegistry};
 
     /// Reads everything that the test below stores.
-    async fn read_all(registry: &Registry) -> Result<(), String> {
+    async fn read_all(registry: &ModelRegistry) -> Result<(), String> {
         let record = registry.resolve("m@production").await.map_err(|error| error.to_string())?;
-        let observations = History::of(registry.shelf(), "m").newest(1).await.map_err(|error| error.to_string())?;
+        let observations =
+            ObservationLog::for_model(registry.json_store(), "m").newest(1).await.map_err(|error| error.to_string())?;
         assert_eq!((record.version, observations.len()), (Some(1), 1));
         assert_eq!(registry.aliases("m").await.unwrap().len(), 1, "the format version is not an alias");
         Ok(())
@@ -82,16 +85,16 @@ mod tests {
     #[tokio::test]
     async fn a_missing_version_means_one_and_a_newer_version_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
-        let stores = Stores::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() });
-        let registry = Registry::new(stores.unwrap(), folder.path().to_str().unwrap());
-        let record: Record = serde_json::from_value(json!({
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() });
+        let registry = ModelRegistry::new(stores.unwrap(), folder.path().to_str().unwrap());
+        let record: ModelRecord = serde_json::from_value(json!({
             "sha256": "s", "artifact": "a", "job_id": "j", "created": "now", "job": {"version": 1, "name": "m", "tables": []},
             "data_fingerprint": "d", "numeric_version": 1, "code_version": "0", "result": {},
         }))
         .unwrap();
         registry.publish("m", record).await.unwrap();
-        registry.set_alias("m", "production", 1, &Reason::default()).await.unwrap();
-        History::of(registry.shelf(), "m").add(Observation::default()).await.unwrap();
+        registry.set_alias("m", "production", 1, &AliasChangeReason::default()).await.unwrap();
+        ObservationLog::for_model(registry.json_store(), "m").add(MonitoringObservation::default()).await.unwrap();
         read_all(&registry).await.unwrap();
 
         for (file, pointer) in

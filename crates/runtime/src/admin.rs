@@ -19,10 +19,10 @@ use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The content type of `/metrics` in the OpenMetrics format.
-const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const OPENMETRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The content type for scrapers that only accept the Prometheus text format 0.0.4.
-const CLASSIC_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A request that takes longer than this fails with status 503.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const MAX_REQUESTS: usize = 16;
 
 /// The content of the admin endpoints. An `Err` holds a human-readable reason and is sent with status 503.
 #[tonic::async_trait]
-pub trait Pages: Send + Sync + 'static {
+pub trait AdminPages: Send + Sync + 'static {
     /// Returns all metrics in the OpenMetrics text format.
     async fn metrics(&self) -> Result<String, String>;
     /// Checks liveness. A process that fails this check should be restarted.
@@ -42,7 +42,7 @@ pub trait Pages: Send + Sync + 'static {
 }
 
 /// A running admin server. It stops when dropped.
-pub struct Admin {
+pub struct AdminServer {
     /// The bound address.
     pub address: SocketAddr,
     _server: AbortOnDropHandle<()>,
@@ -51,7 +51,8 @@ pub struct Admin {
 /// The requested admin address is not a loopback address.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "refusing to open the admin port on {0}: it has neither encryption nor authentication and listens on loopback only; use 127.0.0.1:{port} and let an agent on this machine scrape it",
+    "refusing to open the admin port on {0}: it has neither encryption nor authentication and listens on loopback only; \
+     use 127.0.0.1:{port} and let an agent on this machine scrape it",
     port = .0.port()
 )]
 pub struct AdminAddressError(pub SocketAddr);
@@ -61,20 +62,20 @@ pub fn check_address(listen: SocketAddr) -> Result<(), AdminAddressError> {
     if listen.ip().is_loopback() { Ok(()) } else { Err(AdminAddressError(listen)) }
 }
 
-impl Admin {
+impl AdminServer {
     /// Starts the server on a loopback address. Port 0 selects a free port.
-    pub async fn start(listen: SocketAddr, pages: Arc<dyn Pages>) -> anyhow::Result<Self> {
+    pub async fn start(listen: SocketAddr, pages: Arc<dyn AdminPages>) -> anyhow::Result<Self> {
         check_address(listen)?;
         let listener = TcpListener::bind(listen).await.with_context(|| format!("open the admin port on {listen}"))?;
         let address = listener.local_addr().context("open the admin port")?;
-        let site = Site { pages, slots: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)) };
+        let site = AdminState { pages, permits: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)) };
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/livez", get(live))
             .route("/readyz", get(ready))
-            .fallback(async || plain(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez and /readyz"))
+            .fallback(async || text_response(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez and /readyz"))
             .with_state(site)
-            .layer(middleware::from_fn(only_this_machine));
+            .layer(middleware::from_fn(require_local_host));
         let server = async move {
             if let Err(error) = axum::serve(listener, router).await {
                 tracing::error!(%error, "the admin server stopped");
@@ -86,38 +87,40 @@ impl Admin {
 }
 
 #[derive(Clone)]
-struct Site {
-    pages: Arc<dyn Pages>,
-    slots: Arc<tokio::sync::Semaphore>,
+struct AdminState {
+    pages: Arc<dyn AdminPages>,
+    permits: Arc<tokio::sync::Semaphore>,
 }
 
-impl Site {
+impl AdminState {
     /// Awaits `page`, subject to the concurrency limit and the timeout.
-    async fn bounded<T>(&self, page: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-        let answer = async {
-            let _slot = self.slots.acquire().await.map_err(|_| "the admin port is closing".to_owned())?;
+    async fn run_with_limits<T>(&self, page: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+        let response = async {
+            let _slot = self.permits.acquire().await.map_err(|_| "the admin port is closing".to_owned())?;
             page.await
         };
-        let late = || Err(format!("timed out after {} s", PAGE_TIMEOUT.as_secs()));
-        tokio::time::timeout(PAGE_TIMEOUT, answer).await.unwrap_or_else(|_| late())
+        let timed_out = || Err(format!("timed out after {} s", PAGE_TIMEOUT.as_secs()));
+        tokio::time::timeout(PAGE_TIMEOUT, response).await.unwrap_or_else(|_| timed_out())
     }
 }
 
-async fn metrics(State(site): State<Site>, headers: HeaderMap) -> Response {
-    metrics_page(site.bounded(site.pages.metrics()).await, &headers)
+async fn metrics(State(site): State<AdminState>, headers: HeaderMap) -> Response {
+    metrics_page(site.run_with_limits(site.pages.metrics()).await, &headers)
 }
 
 /// Builds the `/metrics` response in the format that the request's `Accept` header asks for.
 pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Response {
     match text {
-        Ok(text) if wants_classic(headers) => ([(header::CONTENT_TYPE, CLASSIC_TYPE)], classic(&text)).into_response(),
-        Ok(text) => ([(header::CONTENT_TYPE, METRICS_TYPE)], text).into_response(),
-        Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, &why),
+        Ok(text) if wants_prometheus_text(headers) => {
+            ([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], to_prometheus_text(&text)).into_response()
+        }
+        Ok(text) => ([(header::CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)], text).into_response(),
+        Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
     }
 }
 
 /// Returns whether the scraper accepts the Prometheus text format but not OpenMetrics.
-fn wants_classic(headers: &HeaderMap) -> bool {
+fn wants_prometheus_text(headers: &HeaderMap) -> bool {
     let accepts = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(",");
     accepts.contains("text/plain") && !accepts.contains("application/openmetrics-text")
 }
@@ -126,12 +129,13 @@ fn wants_classic(headers: &HeaderMap) -> bool {
 ///
 /// In that format, a counter is declared under the name of its samples (with `_total`), and there are no info metrics,
 /// `# UNIT` lines or `# EOF` marker.
-fn classic(text: &str) -> String {
+fn to_prometheus_text(text: &str) -> String {
     let kind = |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
     let mut out = String::with_capacity(text.len());
     for line in text.lines() {
-        let about = line.strip_prefix("# HELP ").or_else(|| line.strip_prefix("# TYPE ")).and_then(|rest| rest.split_once(' '));
-        let line = match (about, about.and_then(|(name, _)| kind(name))) {
+        let metadata =
+            line.strip_prefix("# HELP ").or_else(|| line.strip_prefix("# TYPE ")).and_then(|rest| rest.split_once(' '));
+        let line = match (metadata, metadata.and_then(|(name, _)| kind(name))) {
             _ if line.starts_with("# UNIT ") || line == "# EOF" => continue,
             (Some((name, rest)), Some("counter")) => format!("{} {name}_total {rest}", &line[..6]),
             (Some((name, rest)), Some("info")) => {
@@ -145,36 +149,36 @@ fn classic(text: &str) -> String {
     out
 }
 
-async fn live(State(site): State<Site>) -> Response {
-    verdict(site.bounded(site.pages.live()).await)
+async fn live(State(site): State<AdminState>) -> Response {
+    probe_response(site.run_with_limits(site.pages.live()).await)
 }
 
-async fn ready(State(site): State<Site>) -> Response {
-    verdict(site.bounded(site.pages.ready()).await)
+async fn ready(State(site): State<AdminState>) -> Response {
+    probe_response(site.run_with_limits(site.pages.ready()).await)
 }
 
-fn verdict(result: Result<(), String>) -> Response {
+fn probe_response(result: Result<(), String>) -> Response {
     match result {
-        Ok(()) => plain(StatusCode::OK, "ok"),
-        Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, &why),
+        Ok(()) => text_response(StatusCode::OK, "ok"),
+        Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
     }
 }
 
-fn plain(status: StatusCode, text: &str) -> Response {
+fn text_response(status: StatusCode, text: &str) -> Response {
     (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], format!("{text}\n")).into_response()
 }
 
 /// Rejects requests with a non-local `Host` header, which protects against DNS rebinding from a browser on this
 /// machine.
-async fn only_this_machine(request: Request, next: Next) -> Response {
-    match names_this_machine(request.headers()) {
+async fn require_local_host(request: Request, next: Next) -> Response {
+    match has_local_host_header(request.headers()) {
         true => next.run(request).await,
-        false => plain(StatusCode::FORBIDDEN, "the Host header must be localhost or a loopback address"),
+        false => text_response(StatusCode::FORBIDDEN, "the Host header must be localhost or a loopback address"),
     }
 }
 
 /// Returns whether the `Host` header is `localhost` or a loopback address.
-pub fn names_this_machine(headers: &HeaderMap) -> bool {
+pub fn has_local_host_header(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else { return false };
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
@@ -186,23 +190,23 @@ pub fn names_this_machine(headers: &HeaderMap) -> bool {
 
 /// The readiness of this process, with the reason if it is not ready. Clones share the state.
 #[derive(Debug, Clone)]
-pub struct Readiness {
-    why_not: Arc<Mutex<Option<String>>>,
+pub struct ReadinessState {
+    not_ready_reason: Arc<Mutex<Option<String>>>,
 }
 
-impl Readiness {
+impl ReadinessState {
     /// Creates a state that is not ready, for the given reason.
-    pub fn not_yet(why: &str) -> Self {
-        Self { why_not: Arc::new(Mutex::new(Some(why.to_owned()))) }
+    pub fn new_not_ready(why: &str) -> Self {
+        Self { not_ready_reason: Arc::new(Mutex::new(Some(why.to_owned()))) }
     }
 
     /// Marks the process as ready.
-    pub fn ready(&self) {
+    pub fn set_ready(&self) {
         *self.lock() = None;
     }
 
     /// Marks the process as not ready.
-    pub fn not_ready(&self, why: impl Into<String>) {
+    pub fn set_not_ready(&self, why: impl Into<String>) {
         *self.lock() = Some(why.into());
     }
 
@@ -213,7 +217,7 @@ impl Readiness {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<String>> {
         // The value is replaced in a single assignment, so a poisoned lock is safe to use.
-        self.why_not.lock().unwrap_or_else(PoisonError::into_inner)
+        self.not_ready_reason.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -224,10 +228,10 @@ mod tests {
 
     use super::*;
 
-    struct Fixed(Readiness);
+    struct StubPages(ReadinessState);
 
     #[tonic::async_trait]
-    impl Pages for Fixed {
+    impl AdminPages for StubPages {
         async fn metrics(&self) -> Result<String, String> {
             Ok("# EOF\n".into())
         }
@@ -251,16 +255,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pages_answer_on_loopback_only() {
+    async fn endpoints_are_served_on_loopback_only() {
         for address in ["0.0.0.0:0", "[::]:0", "192.0.2.1:9"] {
             assert!(check_address(address.parse().unwrap()).unwrap_err().to_string().contains("loopback only"));
         }
-        let readiness = Readiness::not_yet("it has not joined a cluster yet");
-        let admin = Admin::start(([127, 0, 0, 1], 0).into(), Arc::new(Fixed(readiness.clone()))).await.unwrap();
+        let readiness = ReadinessState::new_not_ready("it has not joined a cluster yet");
+        let admin = AdminServer::start(([127, 0, 0, 1], 0).into(), Arc::new(StubPages(readiness.clone()))).await.unwrap();
         let host = admin.address.to_string();
         let answer = get(admin.address, "/readyz", &host).await;
         assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("not joined"), "{answer}");
-        readiness.ready();
+        readiness.set_ready();
         assert!(get(admin.address, "/readyz", "localhost").await.starts_with("HTTP/1.1 200"));
         assert!(get(admin.address, "/livez", "[::1]:80").await.starts_with("HTTP/1.1 200"));
         let metrics = get(admin.address, "/metrics", &host).await;
@@ -270,15 +274,15 @@ mod tests {
     }
 
     #[test]
-    fn the_older_format_names_counters_as_their_samples() {
+    fn prometheus_text_format_declares_counters_with_total_suffix() {
         let text = "# HELP jobs Jobs.\n# TYPE jobs counter\n# UNIT jobs jobs\njobs_total{a=\"b\"} 3\n# HELP build Build.\n\
                     # TYPE build info\nbuild_info{v=\"1\"} 1\n# TYPE size gauge\nsize 7\n# EOF\n";
         let older = "# HELP jobs_total Jobs.\n# TYPE jobs_total counter\njobs_total{a=\"b\"} 3\n# HELP build_info Build.\n\
                      # TYPE build_info gauge\nbuild_info{v=\"1\"} 1\n# TYPE size gauge\nsize 7\n";
-        assert_eq!(classic(text), older);
+        assert_eq!(to_prometheus_text(text), older);
         let accepts = |value: &'static str| HeaderMap::from_iter([(header::ACCEPT, value.parse().unwrap())]);
-        assert!(wants_classic(&accepts("text/plain;version=0.0.4,*/*;q=0.1")));
-        assert!(!wants_classic(&accepts("application/openmetrics-text;version=1.0.0,text/plain;q=0.5")));
-        assert!(!wants_classic(&accepts("*/*")) && !wants_classic(&HeaderMap::new()));
+        assert!(wants_prometheus_text(&accepts("text/plain;version=0.0.4,*/*;q=0.1")));
+        assert!(!wants_prometheus_text(&accepts("application/openmetrics-text;version=1.0.0,text/plain;q=0.5")));
+        assert!(!wants_prometheus_text(&accepts("*/*")) && !wants_prometheus_text(&HeaderMap::new()));
     }
 }

@@ -1,28 +1,30 @@
-//! Connections to a coordinator: one way for workers, the embedded cluster and people's programs. A
-//! target says where and by what trust; what comes back is a channel that carries the proof by itself.
+//! Authenticated gRPC connections over tonic, used by workers, the embedded cluster and clients.
 //!
-//! | file | what it does |
+//! A [`ConnectionTarget`] holds an address and credentials. Connecting to it returns a channel that authenticates every
+//! call.
+//!
+//! | file | content |
 //! |---|---|
-//! | `connect/dial.rs` | one connection: resolve, connect, TLS, and a first word from the other side |
-//! | `connect/node.rs` | a node's own side: joins with a token, keeps its certificate, renews it |
+//! | `connect/dial.rs` | opens one connection: DNS, TCP, TLS, and the server's first bytes |
+//! | `connect/node.rs` | the node's side: enrolls with a token, stores the certificate and renews it |
 //! | `connect/peers.rs` | connections to workers, for shuffle data and partials |
-//! | `connect/wire.rs` | the stream under a connection of either side, plain or encrypted |
+//! | `connect/transport.rs` | the plain or TLS stream under a connection |
 
 mod dial;
 mod node;
 mod peers;
-mod wire;
+mod transport;
 
-use node::keep_renewed;
-pub use node::{JoinError, join, join_patiently};
+use node::spawn_renewal;
+pub use node::{JoinError, join, join_with_retry};
 pub use peers::ClusterPeers;
-pub use wire::Wire;
+pub use transport::TransportStream;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_records::exit::Exit;
+use sheaf_records::exit::ExitReason;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -31,11 +33,11 @@ use tonic::transport::Endpoint;
 use tonic::transport::server::Server;
 use tonic::{Request, Status};
 
-use crate::secret::{Malformed, Secret};
+use crate::secret::{ClusterSecret, MalformedSecretError};
 use crate::tls::{TlsError, TlsFiles};
 
 /// An authenticated channel for any generated gRPC client. It is cheap to clone and reconnects automatically.
-pub type Channel = InterceptedService<tonic::transport::Channel, Proof>;
+pub type ClusterChannel = InterceptedService<tonic::transport::Channel, AuthInterceptor>;
 
 /// The HTTP/2 flow-control window of one stream, in bytes. It is large so that the partials of a step do not wait for
 /// acknowledgments.
@@ -44,7 +46,7 @@ const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// The maximum HTTP/2 frame size. The default of 16 KiB would split a partial of a few megabytes into hundreds of
 /// frames.
-const FRAME: u32 = 256 << 10;
+const MAX_FRAME_BYTES: u32 = 256 << 10;
 /// The interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a keep-alive ping. The reply queues behind data in flight, which can take a while on a slow link.
@@ -53,22 +55,22 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// network partition quickly.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum size of a response's headers, which include gRPC error messages.
-const HEADERS: u32 = 64 << 10;
+const MAX_HEADER_BYTES: u32 = 64 << 10;
 
 /// The address of a coordinator or worker, and the credentials to use with it.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct ConnectionTarget {
     /// `HOST:PORT`, with an IPv6 address in brackets.
     pub address: String,
     /// The credentials.
-    pub trust: Trust,
+    pub trust: ClusterCredentials,
 }
 
 /// The credentials with which the processes of a cluster authenticate each other.
 #[derive(Debug, Clone)]
-pub enum Trust {
+pub enum ClusterCredentials {
     /// A shared secret. It is only allowed on loopback.
-    Secret(Secret),
+    Secret(ClusterSecret),
     /// Mutual TLS with certificates from the cluster's certificate authority.
     Tls(TlsFiles),
 }
@@ -81,10 +83,11 @@ pub enum ConnectError {
     Address(String),
     /// The secret is malformed.
     #[error(transparent)]
-    Secret(#[from] Malformed),
+    Secret(#[from] MalformedSecretError),
     /// A secret would be sent to another machine, which requires TLS instead.
     #[error(
-        "refusing to send the secret to {address} ({ip}): a secret is for loopback only; for another machine give --tls-ca, --tls-cert and --tls-key"
+        "refusing to send the secret to {address} ({ip}): a secret is for loopback only; for another machine give \
+         --tls-ca, --tls-cert and --tls-key"
     )]
     NotLoopback {
         /// The requested address.
@@ -123,16 +126,16 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Returns whether a later attempt may succeed.
-    pub fn retry(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
 
     /// Returns the process exit code for this error.
-    pub fn exit(&self) -> Exit {
+    pub fn exit(&self) -> ExitReason {
         match self {
-            Self::Address(_) | Self::Secret(_) | Self::NotLoopback { .. } | Self::Tls(_) => Exit::Usage,
-            Self::Unreachable { .. } => Exit::Unreachable,
-            Self::Untrusted { .. } | Self::Refused { .. } => Exit::Denied,
+            Self::Address(_) | Self::Secret(_) | Self::NotLoopback { .. } | Self::Tls(_) => ExitReason::Usage,
+            Self::Unreachable { .. } => ExitReason::Unreachable,
+            Self::Untrusted { .. } | Self::Refused { .. } => ExitReason::Denied,
         }
     }
 }
@@ -140,62 +143,71 @@ impl ConnectError {
 /// Connects to a coordinator and waits until it has accepted the connection.
 ///
 /// The certificate of an enrolled node is renewed over the channel for as long as the channel or a clone of it exists.
-pub async fn connect(target: &Target) -> Result<Channel, ConnectError> {
-    connect_within(target, KEEP_ALIVE_TIMEOUT).await
+pub async fn connect(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
+    connect_with_keep_alive(target, KEEP_ALIVE_TIMEOUT).await
 }
 
 /// Connects like [`connect`], with the shorter keep-alive timeout of a worker.
-pub async fn connect_worker(target: &Target) -> Result<Channel, ConnectError> {
-    connect_within(target, WORKER_TIMEOUT).await
+pub async fn connect_worker(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
+    connect_with_keep_alive(target, WORKER_TIMEOUT).await
 }
 
 /// Opens a worker's second connection to its coordinator, which carries all large data, so that heartbeats never wait behind it.
 /// The first connection renews the certificate.
-pub async fn connect_worker_data(target: &Target) -> Result<Channel, ConnectError> {
+pub async fn connect_worker_data(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
     match &target.trust {
-        Trust::Secret(_) => connect(target).await,
-        Trust::Tls(files) => Ok(InterceptedService::new(
-            open(dial::Dialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
-            Proof::default(),
+        ClusterCredentials::Secret(_) => connect(target).await,
+        ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
+            open(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
+            AuthInterceptor::default(),
         )),
     }
 }
 
-async fn connect_within(target: &Target, patience: Duration) -> Result<Channel, ConnectError> {
+async fn connect_with_keep_alive(
+    target: &ConnectionTarget,
+    keep_alive_timeout: Duration,
+) -> Result<ClusterChannel, ConnectError> {
     match &target.trust {
-        Trust::Secret(secret) => {
-            let proof = Proof { header: Some(secret.header()?), _renewal: None };
-            Ok(InterceptedService::new(open(dial::Dialer::plain(&target.address)?, patience).await?, proof))
+        ClusterCredentials::Secret(secret) => {
+            let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
+            Ok(InterceptedService::new(
+                open(dial::TransportDialer::plain(&target.address)?, keep_alive_timeout).await?,
+                interceptor,
+            ))
         }
-        Trust::Tls(files) => {
-            let channel = open(dial::Dialer::tls(&target.address, files)?, patience).await?;
-            let renewal = keep_renewed(files, InterceptedService::new(channel.clone(), Proof::default()));
-            Ok(InterceptedService::new(channel, Proof { header: None, _renewal: renewal.map(Arc::new) }))
+        ClusterCredentials::Tls(files) => {
+            let channel = open(dial::TransportDialer::tls(&target.address, files)?, keep_alive_timeout).await?;
+            let renewal = spawn_renewal(files, InterceptedService::new(channel.clone(), AuthInterceptor::default()));
+            Ok(InterceptedService::new(channel, AuthInterceptor { header: None, _renewal: renewal.map(Arc::new) }))
         }
     }
 }
 
 /// Connects to a worker. If the target holds a secret, it must be the one that workers are given.
-async fn connect_peer(target: &Target) -> Result<Channel, ConnectError> {
+async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
     match &target.trust {
-        Trust::Secret(secret) => {
-            let proof = Proof { header: Some(secret.header()?), _renewal: None };
-            Ok(InterceptedService::new(open(dial::Dialer::plain(&target.address)?, WORKER_TIMEOUT).await?, proof))
+        ClusterCredentials::Secret(secret) => {
+            let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
+            Ok(InterceptedService::new(open(dial::TransportDialer::plain(&target.address)?, WORKER_TIMEOUT).await?, interceptor))
         }
-        Trust::Tls(files) => Ok(InterceptedService::new(
-            open(dial::Dialer::peer(&target.address, files)?, WORKER_TIMEOUT).await?,
-            Proof::default(),
+        ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
+            open(dial::TransportDialer::peer(&target.address, files)?, WORKER_TIMEOUT).await?,
+            AuthInterceptor::default(),
         )),
     }
 }
 
 /// Connects without a client certificate to a coordinator whose certificate authority has this fingerprint. The channel
 /// can only be used to enroll.
-pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<Channel, ConnectError> {
-    Ok(InterceptedService::new(open(dial::Dialer::joining(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?, Proof::default()))
+pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<ClusterChannel, ConnectError> {
+    Ok(InterceptedService::new(
+        open(dial::TransportDialer::joining(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?,
+        AuthInterceptor::default(),
+    ))
 }
 
-async fn open(dialer: dial::Dialer, patience: Duration) -> Result<tonic::transport::Channel, ConnectError> {
+async fn open(dialer: dial::TransportDialer, timeout: Duration) -> Result<tonic::transport::Channel, ConnectError> {
     let address = dialer.address().to_owned();
     let unreachable = |reason: String| ConnectError::Unreachable { address: address.clone(), reason };
     // The connector handles TLS itself, so tonic sees a plain `http` endpoint.
@@ -203,10 +215,10 @@ async fn open(dialer: dial::Dialer, patience: Duration) -> Result<tonic::transpo
     let endpoint = endpoint
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(patience)
-        .http2_max_header_list_size(HEADERS)
+        .keep_alive_timeout(timeout)
+        .http2_max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_while_idle(true);
     let dialer = Arc::new(dialer);
     let connector = tower::service_fn(move |_| {
@@ -214,11 +226,13 @@ async fn open(dialer: dial::Dialer, patience: Duration) -> Result<tonic::transpo
         async move { dialer.dial().await }
     });
     let channel = endpoint.connect_with_connector(connector).await;
-    channel.map_err(|error| cause(&error).unwrap_or_else(|| unreachable(sheaf_records::fault::chain(&error))))
+    channel.map_err(|error| {
+        find_connect_error(&error).unwrap_or_else(|| unreachable(sheaf_records::error::format_error_chain(&error)))
+    })
 }
 
 /// Finds the dialer's [`ConnectError`] in the source chain of tonic's transport error.
-fn cause(error: &(dyn std::error::Error + 'static)) -> Option<ConnectError> {
+fn find_connect_error(error: &(dyn std::error::Error + 'static)) -> Option<ConnectError> {
     std::iter::successors(Some(error), |e| e.source()).find_map(|e| e.downcast_ref::<ConnectError>().cloned())
 }
 
@@ -227,36 +241,37 @@ pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_FRAME_BYTES)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }
 
 /// Returns an error for a non-loopback listen address without TLS. No option overrides this check.
-pub fn check_listen(listen: SocketAddr, trust: &Trust) -> Result<(), ListenError> {
+pub fn check_listen(listen: SocketAddr, trust: &ClusterCredentials) -> Result<(), ListenError> {
     match trust {
-        Trust::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
-        Trust::Secret(_) | Trust::Tls(_) => Ok(()),
+        ClusterCredentials::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
+        ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => Ok(()),
     }
 }
 
 /// A non-loopback listen address was given without TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "refusing to listen on {0} without TLS: other machines could control this cluster; give --tls-cert, --tls-key and --tls-ca (`sheaf pki init` and `sheaf pki issue --role coordinator` make them), or listen on 127.0.0.1"
+    "refusing to listen on {0} without TLS: other machines could control this cluster; give --tls-cert, --tls-key and \
+     --tls-ca (`sheaf pki init` and `sheaf pki issue --role coordinator` make them), or listen on 127.0.0.1"
 )]
 pub struct ListenError(pub SocketAddr);
 
 /// A tonic interceptor that adds the bearer secret, if any, to every call. With TLS, the handshake authenticates the
 /// caller instead.
 #[derive(Debug, Clone, Default)]
-pub struct Proof {
+pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,
     /// The certificate renewal task. It stops when the last clone of the channel is dropped.
     _renewal: Option<Arc<AbortOnDropHandle<()>>>,
 }
 
-impl Interceptor for Proof {
+impl Interceptor for AuthInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(header) = &self.header {
             request.metadata_mut().insert("authorization", header.clone());

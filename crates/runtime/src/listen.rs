@@ -18,17 +18,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
-use crate::auth::{Line, Origin, Sparing, Validity};
-use crate::connect::Wire;
-use crate::tls::{Leaf, ServerTls};
+use crate::auth::{ConnectionExpiry, ConnectionOrigin, LogDecision, LogRateLimiter};
+use crate::connect::TransportStream;
+use crate::tls::{CertificateInfo, ServerTls};
 
 /// The maximum number of open connections. Further ones wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 4096;
 /// The maximum number of connections without a client certificate. They are only useful for enrollment, and must not
 /// crowd out other peers.
-const MAX_STRANGERS: usize = 256;
+const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
 /// The maximum lifetime of a connection without a client certificate.
-const STRANGER_SECONDS: i64 = 30;
+const ANONYMOUS_LIFETIME_SECONDS: i64 = 30;
 /// The maximum number of concurrent TLS handshakes. Further connections wait in the kernel's accept queue.
 const MAX_HANDSHAKES: usize = 64;
 /// The timeout of a TLS handshake.
@@ -37,7 +37,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the stream of accepted connections for a tonic server. They are unencrypted if `tls` is `None`.
-pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<Result<Connection, Infallible>> {
+pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<Result<AcceptedConnection, Infallible>> {
     let (connections, accepted) = mpsc::channel(16);
     tokio::spawn(async move {
         tokio::select! {
@@ -48,14 +48,15 @@ pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<R
     ReceiverStream::new(accepted)
 }
 
-type Accepted = mpsc::Sender<Result<Connection, Infallible>>;
+type ConnectionSender = mpsc::Sender<Result<AcceptedConnection, Infallible>>;
 
-async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &Accepted) -> Infallible {
+async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &ConnectionSender) -> Infallible {
     let (slots, handshakes) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(Semaphore::new(MAX_HANDSHAKES)));
-    let (strangers, sparing) = (Arc::new(Semaphore::new(MAX_STRANGERS)), Arc::new(Sparing::default()));
+    let (anonymous_slots, log_limiter) =
+        (Arc::new(Semaphore::new(MAX_ANONYMOUS_CONNECTIONS)), Arc::new(LogRateLimiter::default()));
     loop {
-        let slot = permit(&slots).await;
-        let handshake = permit(&handshakes).await;
+        let slot = acquire_permit(&slots).await;
+        let handshake = acquire_permit(&handshakes).await;
         let (stream, address) = match listener.accept().await {
             Ok((stream, address)) => (stream, address.to_string()),
             Err(error) => {
@@ -65,19 +66,23 @@ async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connect
             }
         };
         let (tls, connections) = (tls.clone(), connections.clone());
-        let (strangers, sparing) = (Arc::clone(&strangers), Arc::clone(&sparing));
+        let (anonymous_slots, log_limiter) = (Arc::clone(&anonymous_slots), Arc::clone(&log_limiter));
         tokio::spawn(async move {
-            let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, shake(stream, &address, tls.as_deref(), slot, &strangers)).await;
+            let outcome = tokio::time::timeout(
+                HANDSHAKE_TIMEOUT,
+                perform_handshake(stream, &address, tls.as_deref(), slot, &anonymous_slots),
+            )
+            .await;
             drop(handshake);
-            match shaken {
+            match outcome {
                 // The send only fails if the server has stopped, and then the connection can be dropped.
                 Ok(Ok(connection)) => drop(connections.send(Ok(connection)).await),
-                Ok(Err(error)) => match sparing.line() {
-                    Line::Full => warn!(from = address, %error, "connection rejected during the handshake"),
-                    Line::Last => {
+                Ok(Err(error)) => match log_limiter.record_event() {
+                    LogDecision::Log => warn!(from = address, %error, "connection rejected during the handshake"),
+                    LogDecision::LogLast => {
                         warn!(from = address, %error, "connection rejected during the handshake; further rejections are not logged for a few seconds")
                     }
-                    Line::None => {}
+                    LogDecision::Suppress => {}
                 },
                 Err(_) => debug!(from = address, "handshake timed out"),
             }
@@ -85,38 +90,41 @@ async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connect
     }
 }
 
-async fn permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+async fn acquire_permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     Arc::clone(semaphore).acquire_owned().await.expect("the semaphore is never closed")
 }
 
 /// Performs the server side of the TLS handshake, if any, and determines the peer and the connection's expiry.
-async fn shake(
+async fn perform_handshake(
     stream: TcpStream,
     address: &str,
     tls: Option<&ServerTls>,
     slot: OwnedSemaphorePermit,
-    strangers: &Arc<Semaphore>,
-) -> io::Result<Connection> {
+    anonymous_slots: &Arc<Semaphore>,
+) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
     let address = address.to_owned();
     let Some(tls) = tls else {
-        let origin = Origin { peer: None, address, validity: Validity::endless() };
-        return Ok(Connection { stream: Wire::plain(stream), origin, _slots: [Some(slot), None] });
+        let origin = ConnectionOrigin { peer: None, address, validity: ConnectionExpiry::never() };
+        return Ok(AcceptedConnection { stream: TransportStream::plain(stream), origin, _slots: [Some(slot), None] });
     };
     let stream = TlsAcceptor::from(tls.config()).accept(stream).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let leaf = certificate.map(Leaf::read).transpose().map_err(io::Error::other)?;
-    let (peer, until, stranger) = match leaf {
+    let leaf = certificate.map(CertificateInfo::read).transpose().map_err(io::Error::other)?;
+    let (peer, until, anonymous_slot) = match leaf {
         Some(leaf) => (Some(leaf.peer()), leaf.not_after, None),
         None => {
-            let place = Arc::clone(strangers).try_acquire_owned();
-            let place =
-                place.map_err(|_| io::Error::other(format!("too many connections without a client certificate (the limit is {MAX_STRANGERS})")))?;
-            (None, now_seconds() + STRANGER_SECONDS, Some(place))
+            let permit = Arc::clone(anonymous_slots).try_acquire_owned();
+            let permit = permit.map_err(|_| {
+                io::Error::other(format!(
+                    "too many connections without a client certificate (the limit is {MAX_ANONYMOUS_CONNECTIONS})"
+                ))
+            })?;
+            (None, now_seconds() + ANONYMOUS_LIFETIME_SECONDS, Some(permit))
         }
     };
-    let origin = Origin { peer, address, validity: Validity::until(until) };
-    Ok(Connection { stream: Wire::tls(stream), origin, _slots: [Some(slot), stranger] })
+    let origin = ConnectionOrigin { peer, address, validity: ConnectionExpiry::until(until) };
+    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _slots: [Some(slot), anonymous_slot] })
 }
 
 /// Returns the current Unix time in seconds.
@@ -125,26 +133,26 @@ fn now_seconds() -> i64 {
 }
 
 /// An accepted connection.
-pub struct Connection {
-    stream: Wire,
-    origin: Origin,
+pub struct AcceptedConnection {
+    stream: TransportStream,
+    origin: ConnectionOrigin,
     /// The permits for the total connection limit and for the limit on anonymous connections.
     _slots: [Option<OwnedSemaphorePermit>; 2],
 }
 
-impl Connected for Connection {
-    type ConnectInfo = Origin;
+impl Connected for AcceptedConnection {
+    type ConnectInfo = ConnectionOrigin;
 
-    fn connect_info(&self) -> Origin {
+    fn connect_info(&self) -> ConnectionOrigin {
         self.origin.clone()
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Keep-alive pings arrive every few seconds, so this check also runs on an idle connection.
-        if this.origin.validity.is_over() {
+        if this.origin.validity.is_expired() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "the connection's certificate has expired, or the time limit for connections without one was reached",
@@ -154,7 +162,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
     }

@@ -13,15 +13,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// The divisor of the limit that gives the working share: a quarter.
-const WORK_SHARE: u64 = 4;
+const WORKING_SHARE_DIVISOR: u64 = 4;
 /// The upper limit of the working share. Reading does not need more.
-const WORK_MOST: u64 = 256 << 20;
+const MAX_WORKING_SHARE_BYTES: u64 = 256 << 20;
 
 /// The divisor of a process's memory that gives its untracked overhead: a fifth.
-const PROGRAM_SHARE: u64 = 5;
+const OVERHEAD_DIVISOR: u64 = 5;
 /// The upper limit of the overhead. Code, threads and buffers take about 90 MiB. The rest covers free memory that the
 /// allocator retains, which grows with the heap.
-const PROGRAM_MOST: u64 = 256 << 20;
+const MAX_OVERHEAD_BYTES: u64 = 256 << 20;
 
 /// Tracks reservations against a memory limit. Clones share the state.
 #[derive(Debug, Clone)]
@@ -32,48 +32,48 @@ pub struct MemoryBudget {
 #[derive(Debug)]
 struct Inner {
     limit: u64,
-    used: Mutex<Used>,
+    used: Mutex<ReservedBytes>,
     freed: Notify,
 }
 
 /// The reserved bytes of each kind.
 #[derive(Debug, Default, Clone, Copy)]
-struct Used {
-    kept: u64,
+struct ReservedBytes {
+    cached: u64,
     spare: u64,
     working: u64,
 }
 
-impl Used {
+impl ReservedBytes {
     fn total(self) -> u64 {
-        self.kept.saturating_add(self.spare).saturating_add(self.working)
+        self.cached.saturating_add(self.spare).saturating_add(self.working)
     }
 
-    fn of(&mut self, purpose: Purpose) -> &mut u64 {
+    fn counter_mut(&mut self, purpose: GrantKind) -> &mut u64 {
         match purpose {
-            Purpose::Keep => &mut self.kept,
-            Purpose::Spare => &mut self.spare,
-            Purpose::Work => &mut self.working,
+            GrantKind::Cached => &mut self.cached,
+            GrantKind::Spare => &mut self.spare,
+            GrantKind::Working => &mut self.working,
         }
     }
 }
 
 /// The kind of a reservation.
 #[derive(Debug, Clone, Copy)]
-enum Purpose {
+enum GrantKind {
     /// Cached data, held until it is evicted.
-    Keep,
+    Cached,
     /// Recomputable data that borrows from the working share.
     Spare,
     /// Short-lived memory of an operation in progress.
-    Work,
+    Working,
 }
 
 /// A memory reservation. It is released when dropped.
 #[derive(Debug)]
-pub struct Grant {
+pub struct MemoryGrant {
     bytes: u64,
-    purpose: Purpose,
+    purpose: GrantKind,
     inner: Arc<Inner>,
 }
 
@@ -85,37 +85,37 @@ impl MemoryBudget {
 
     /// Creates the budget of a process that may use `memory` bytes in total, after subtracting the process's own
     /// overhead.
-    pub fn of_process(memory: u64) -> Self {
-        Self::new(memory - (memory / PROGRAM_SHARE).min(PROGRAM_MOST))
+    pub fn for_process(memory: u64) -> Self {
+        Self::new(memory - (memory / OVERHEAD_DIVISOR).min(MAX_OVERHEAD_BYTES))
     }
 
     /// Reserves cached memory. Returns `None` if it would not leave room for the working share, or for the working and
     /// spare memory in use if that is larger.
-    pub fn keep(&self, bytes: u64) -> Option<Grant> {
+    pub fn try_reserve_cached(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut used = self.inner.used();
         let work = used.working.saturating_add(used.spare).max(self.work_share());
-        let total = used.kept.checked_add(bytes)?.checked_add(work)?;
-        (total <= self.inner.limit).then(|| self.inner.grant(&mut used, bytes, Purpose::Keep))
+        let total = used.cached.checked_add(bytes)?.checked_add(work)?;
+        (total <= self.inner.limit).then(|| self.inner.grant(&mut used, bytes, GrantKind::Cached))
     }
 
     /// Reserves spare memory. Returns `None` if it exceeds the limit, or if spare memory would take more than three
     /// quarters of the working share.
-    pub fn spare(&self, bytes: u64) -> Option<Grant> {
+    pub fn try_reserve_spare(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut used = self.inner.used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
-        let few = used.spare.saturating_add(bytes) <= self.work_share() / 4 * 3;
-        (bytes == 0 || fits && few).then(|| self.inner.grant(&mut used, bytes, Purpose::Spare))
+        let within_share = used.spare.saturating_add(bytes) <= self.work_share() / 4 * 3;
+        (bytes == 0 || fits && within_share).then(|| self.inner.grant(&mut used, bytes, GrantKind::Spare))
     }
 
     /// Reserves working memory, waiting until it fits.
     ///
     /// If no other working memory is reserved, the request succeeds immediately, whatever its size. One operation can
     /// therefore always make progress.
-    pub async fn work(&self, bytes: u64) -> Grant {
+    pub async fn reserve_working(&self, bytes: u64) -> MemoryGrant {
         loop {
             // Register for the notification before checking, so that a release in between is not missed.
             let freed = self.inner.freed.notified();
-            if let Some(grant) = self.try_work(bytes) {
+            if let Some(grant) = self.try_reserve_working(bytes) {
                 return grant;
             }
             freed.await;
@@ -123,16 +123,16 @@ impl MemoryBudget {
     }
 
     /// Reserves like [`MemoryBudget::reserve_working`], but returns `None` instead of waiting.
-    pub fn try_work(&self, bytes: u64) -> Option<Grant> {
+    pub fn try_reserve_working(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut used = self.inner.used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
-        (fits || used.working == 0).then(|| self.inner.grant(&mut used, bytes, Purpose::Work))
+        (fits || used.working == 0).then(|| self.inner.grant(&mut used, bytes, GrantKind::Working))
     }
 
     /// Reserves working memory even if it exceeds the limit. Use this for short-lived data that is already allocated,
     /// so that other reservations wait for it.
-    pub fn take(&self, bytes: u64) -> Grant {
-        self.inner.grant(&mut self.inner.used(), bytes, Purpose::Work)
+    pub fn force_reserve(&self, bytes: u64) -> MemoryGrant {
+        self.inner.grant(&mut self.inner.used(), bytes, GrantKind::Working)
     }
 
     /// Returns the total number of reserved bytes.
@@ -142,12 +142,12 @@ impl MemoryBudget {
 
     /// Returns the number of bytes that cached data may not use.
     fn work_share(&self) -> u64 {
-        (self.inner.limit / WORK_SHARE).min(WORK_MOST)
+        (self.inner.limit / WORKING_SHARE_DIVISOR).min(MAX_WORKING_SHARE_BYTES)
     }
 
     /// Returns the number of bytes reserved for cached data.
-    pub fn kept(&self) -> u64 {
-        self.inner.used().kept
+    pub fn cached_bytes(&self) -> u64 {
+        self.inner.used().cached
     }
 
     /// Returns the limit in bytes.
@@ -157,30 +157,30 @@ impl MemoryBudget {
 }
 
 impl Inner {
-    fn used(&self) -> MutexGuard<'_, Used> {
+    fn used(&self) -> MutexGuard<'_, ReservedBytes> {
         // Each counter is updated in a single statement, so a poisoned lock is safe to use.
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn grant(self: &Arc<Self>, used: &mut Used, bytes: u64, purpose: Purpose) -> Grant {
-        let part = used.of(purpose);
+    fn grant(self: &Arc<Self>, used: &mut ReservedBytes, bytes: u64, purpose: GrantKind) -> MemoryGrant {
+        let part = used.counter_mut(purpose);
         *part = part.saturating_add(bytes);
-        Grant { bytes, purpose, inner: Arc::clone(self) }
+        MemoryGrant { bytes, purpose, inner: Arc::clone(self) }
     }
 }
 
-impl Grant {
+impl MemoryGrant {
     /// Returns the number of reserved bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
-impl Drop for Grant {
+impl Drop for MemoryGrant {
     fn drop(&mut self) {
         {
             let mut used = self.inner.used();
-            let part = used.of(self.purpose);
+            let part = used.counter_mut(self.purpose);
             *part = part.saturating_sub(self.bytes);
         }
         self.inner.freed.notify_waiters();
@@ -211,65 +211,65 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_ends_before_the_share_of_work() {
+    fn cached_memory_leaves_the_working_share_free() {
         let budget = MemoryBudget::new(100);
-        let first = budget.keep(60).unwrap();
-        assert!(budget.keep(16).is_none());
-        let second = budget.keep(15).unwrap();
-        assert_eq!((budget.used(), budget.kept()), (75, 75));
+        let first = budget.try_reserve_cached(60).unwrap();
+        assert!(budget.try_reserve_cached(16).is_none());
+        let second = budget.try_reserve_cached(15).unwrap();
+        assert_eq!((budget.used(), budget.cached_bytes()), (75, 75));
         drop(first);
         assert_eq!(budget.used(), 15);
         // Working memory beyond its share reduces what can be cached.
-        let work = budget.take(80);
-        assert!(budget.keep(6).is_none() && budget.keep(5).is_some());
+        let work = budget.force_reserve(80);
+        assert!(budget.try_reserve_cached(6).is_none() && budget.try_reserve_cached(5).is_some());
         drop((work, second));
         assert_eq!(budget.used(), 0);
-        assert!(budget.keep(u64::MAX).is_none());
+        assert!(budget.try_reserve_cached(u64::MAX).is_none());
     }
 
     #[tokio::test]
-    async fn work_waits_for_room_and_one_always_goes_on() {
+    async fn working_reservations_wait_but_one_always_proceeds() {
         let budget = MemoryBudget::new(100);
-        let _kept = budget.keep(75).unwrap();
+        let _kept = budget.try_reserve_cached(75).unwrap();
         // This exceeds the limit, but there is no other working reservation to wait for.
-        let large = budget.work(1000).await;
+        let large = budget.reserve_working(1000).await;
         let waiting = tokio::spawn({
             let budget = budget.clone();
-            async move { budget.work(20).await }
+            async move { budget.reserve_working(20).await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        assert!(budget.try_work(20).is_none());
+        assert!(budget.try_reserve_working(20).is_none());
         drop(large);
         let small = waiting.await.unwrap();
         assert_eq!(budget.used(), 95);
-        assert!(budget.try_work(6).is_none() && budget.try_work(5).is_some());
+        assert!(budget.try_reserve_working(6).is_none() && budget.try_reserve_working(5).is_some());
         drop(small);
         assert_eq!(budget.used(), 75);
     }
 
     #[tokio::test]
-    async fn what_can_be_made_again_takes_a_part_of_the_share_of_work_and_stops_nobody() {
+    async fn spare_memory_borrows_from_the_working_share_without_blocking() {
         let budget = MemoryBudget::new(100);
-        let _kept = budget.keep(75).unwrap();
-        let spare = budget.spare(18).unwrap();
-        assert!(budget.spare(1).is_none() && budget.spare(0).is_some());
-        assert_eq!((budget.used(), budget.kept()), (93, 75));
+        let _kept = budget.try_reserve_cached(75).unwrap();
+        let spare = budget.try_reserve_spare(18).unwrap();
+        assert!(budget.try_reserve_spare(1).is_none() && budget.try_reserve_spare(0).is_some());
+        assert_eq!((budget.used(), budget.cached_bytes()), (93, 75));
         // This exceeds the limit, but must not wait for spare memory, which may never be released.
-        let work = budget.work(30).await;
-        assert!(budget.try_work(1).is_none());
+        let work = budget.reserve_working(30).await;
+        assert!(budget.try_reserve_working(1).is_none());
         drop((work, spare));
         assert_eq!(budget.used(), 75);
     }
 
     #[test]
-    fn a_process_needs_memory_for_itself() {
-        assert_eq!(MemoryBudget::of_process(100).limit(), 80);
-        assert_eq!(MemoryBudget::of_process(2 << 30).limit(), (2048 - 256) << 20);
+    fn process_budget_excludes_overhead() {
+        assert_eq!(MemoryBudget::for_process(100).limit(), 80);
+        assert_eq!(MemoryBudget::for_process(2 << 30).limit(), (2048 - 256) << 20);
     }
 
     #[test]
-    fn sizes() {
+    fn parses_sizes() {
         assert_eq!(parse_size("512MiB"), Ok(512 << 20));
         assert_eq!(parse_size("1.5 GiB"), Ok(3 << 29));
         assert_eq!(parse_size("2GB"), Ok(2_000_000_000));

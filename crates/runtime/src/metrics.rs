@@ -3,7 +3,7 @@
 //! Names start with `sheaf_` and use base units. Label values come from fixed lists, so the number of series is
 //! bounded. `docs/reference/metrics.md` lists every metric.
 
-mod named;
+mod dynamic_labels;
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -17,28 +17,28 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-pub use named::{Figures, Named};
+pub use dynamic_labels::{DynamicLabelFamily, ModelMonitorGauges};
 
 /// The clock ticks per second in `/proc/self/stat`. It is 100 on every Linux target that Sheaf supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// An integer counter.
-pub type Count = Counter<u64>;
+pub type CounterMetric = Counter<u64>;
 
 /// An integer gauge.
-pub type Level = Gauge<i64>;
+pub type GaugeMetric = Gauge<i64>;
 
 /// A histogram of ratios.
-pub type Ratios = Histogram;
+pub type RatioHistogram = Histogram;
 
 /// A counter of seconds.
 #[derive(Debug, Clone, Default)]
-pub struct Seconds(Counter<f64, AtomicU64>);
+pub struct SecondsCounter(Counter<f64, AtomicU64>);
 
-impl Seconds {
+impl SecondsCounter {
     /// Adds a duration.
-    pub fn add(&self, span: Duration) {
-        self.0.inc_by(span.as_secs_f64());
+    pub fn add(&self, duration: Duration) {
+        self.0.inc_by(duration.as_secs_f64());
     }
 
     /// Adds nanoseconds.
@@ -49,19 +49,19 @@ impl Seconds {
 
 /// A histogram of durations, with exponential buckets from 20 µs to about 84 s.
 #[derive(Debug, Clone)]
-pub struct Spans(Histogram);
+pub struct DurationHistogram(Histogram);
 
-impl Default for Spans {
+impl Default for DurationHistogram {
     fn default() -> Self {
         let buckets = (0..12).map(|power| 1e-5 * 4f64.powi(power) * 2.0);
         Self(Histogram::new(buckets))
     }
 }
 
-impl Spans {
+impl DurationHistogram {
     /// Records a duration.
-    pub fn observe(&self, span: Duration) {
-        self.0.observe(span.as_secs_f64());
+    pub fn observe(&self, duration: Duration) {
+        self.0.observe(duration.as_secs_f64());
     }
 }
 
@@ -70,21 +70,21 @@ type Label = [(&'static str, &'static str); 1];
 
 /// A metric family with one label whose values come from a fixed list. All of its series are exported from the start.
 #[derive(Debug)]
-pub struct By<M> {
+pub struct FixedLabelFamily<M> {
     family: Family<Label, M>,
     label: &'static str,
     values: &'static [&'static str],
 }
 
-impl<M> Clone for By<M> {
+impl<M> Clone for FixedLabelFamily<M> {
     fn clone(&self) -> Self {
         Self { family: self.family.clone(), label: self.label, values: self.values }
     }
 }
 
-impl<M: Default + Clone> By<M> {
+impl<M: Default + Clone> FixedLabelFamily<M> {
     /// Returns the metric for a label value. A value that is not in the list maps to the last entry.
-    pub fn of(&self, value: &str) -> M {
+    pub fn with_label(&self, value: &str) -> M {
         let known = self.values.iter().find(|known| **known == value).or(self.values.last()).copied().unwrap_or_default();
         self.family.get_or_create(&[(self.label, known)]).clone()
     }
@@ -92,11 +92,11 @@ impl<M: Default + Clone> By<M> {
 
 /// The metrics registry of one process.
 #[derive(Debug)]
-pub struct Exposition {
+pub struct MetricsRegistry {
     registry: Registry,
 }
 
-impl Exposition {
+impl MetricsRegistry {
     /// Creates a registry with the metrics that every process has: build information, uptime and resource usage.
     pub fn new(program: &'static str) -> Self {
         let mut registry = Registry::with_prefix("sheaf");
@@ -106,50 +106,68 @@ impl Exposition {
             ("numeric_version", sheaf_records::NUMERIC_VERSION.to_string()),
         ];
         registry.register("build", "The program and its version", Info::new(labels));
-        registry.register_collector(Box::new(Process { began: Instant::now() }));
+        registry.register_collector(Box::new(ProcessCollector { began: Instant::now() }));
         Self { registry }
     }
 
     /// Registers a counter. Its name is exported with the suffix `_total`.
-    pub fn count(&mut self, name: &str, help: &str) -> Count {
-        self.add(name, help, Count::default())
+    pub fn counter(&mut self, name: &str, help: &str) -> CounterMetric {
+        self.add(name, help, CounterMetric::default())
     }
 
     /// Registers a gauge.
-    pub fn level(&mut self, name: &str, help: &str) -> Level {
-        self.add(name, help, Level::default())
+    pub fn gauge(&mut self, name: &str, help: &str) -> GaugeMetric {
+        self.add(name, help, GaugeMetric::default())
     }
 
     /// Registers a counter of seconds. Its name is exported with the suffix `_total`.
-    pub fn seconds(&mut self, name: &str, help: &str) -> Seconds {
-        let seconds = Seconds::default();
+    pub fn seconds_counter(&mut self, name: &str, help: &str) -> SecondsCounter {
+        let seconds = SecondsCounter::default();
         self.registry.register(name, help, seconds.0.clone());
         seconds
     }
 
     /// Registers a histogram of durations.
-    pub fn spans(&mut self, name: &str, help: &str) -> Spans {
-        let spans = Spans::default();
-        self.registry.register(name, help, spans.0.clone());
-        spans
+    pub fn duration_histogram(&mut self, name: &str, help: &str) -> DurationHistogram {
+        let histogram = DurationHistogram::default();
+        self.registry.register(name, help, histogram.0.clone());
+        histogram
     }
 
     /// Registers a histogram of ratios, with buckets from 1.5 to 100.
-    pub fn ratios(&mut self, name: &str, help: &str) -> Ratios {
+    pub fn ratio_histogram(&mut self, name: &str, help: &str) -> RatioHistogram {
         self.add(name, help, Histogram::new([1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 100.0]))
     }
 
     /// Registers a counter for each value of a label.
-    pub fn counts(&mut self, name: &str, help: &str, label: &'static str, values: &'static [&'static str]) -> By<Count> {
-        self.by(name, help, label, values)
+    pub fn counter_family(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: &'static [&'static str],
+    ) -> FixedLabelFamily<CounterMetric> {
+        self.register_family(name, help, label, values)
     }
 
     /// Registers a gauge for each value of a label.
-    pub fn levels(&mut self, name: &str, help: &str, label: &'static str, values: &'static [&'static str]) -> By<Level> {
-        self.by(name, help, label, values)
+    pub fn gauge_family(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: &'static [&'static str],
+    ) -> FixedLabelFamily<GaugeMetric> {
+        self.register_family(name, help, label, values)
     }
 
-    fn by<M>(&mut self, name: &str, help: &str, label: &'static str, values: &'static [&'static str]) -> By<M>
+    fn register_family<M>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: &'static [&'static str],
+    ) -> FixedLabelFamily<M>
     where
         M: Default + Clone + Metric + prometheus_client::metrics::TypedMetric,
     {
@@ -157,7 +175,7 @@ impl Exposition {
         for value in values {
             drop(family.get_or_create(&[(label, *value)]));
         }
-        By { family, label, values }
+        FixedLabelFamily { family, label, values }
     }
 
     fn add<M: Clone + Metric>(&mut self, name: &str, help: &str, metric: M) -> M {
@@ -175,27 +193,27 @@ impl Exposition {
 
 /// Collects the uptime and, where `/proc` exists, the resource usage of this process.
 #[derive(Debug)]
-struct Process {
+struct ProcessCollector {
     began: Instant,
 }
 
-impl Collector for Process {
+impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         let uptime = ConstGauge::new(self.began.elapsed().as_secs_f64());
         let help = "Time since the process initialized its metrics.";
         uptime.encode(encoder.encode_descriptor("uptime_seconds", help, None, uptime.metric_type())?)?;
-        let Some(usage) = Usage::of_this_process() else { return Ok(()) };
+        let Some(usage) = ProcessUsage::of_this_process() else { return Ok(()) };
         let cpu = ConstCounter::new(usage.cpu_seconds);
         let help = "User and system time of all threads.";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
-        let levels = [
+        let gauges = [
             ("process_resident_memory_bytes", "Resident memory size.", usage.resident_bytes),
             ("process_threads", "Threads.", usage.threads),
             ("process_open_files", "Open file descriptors.", usage.open_files),
         ];
-        for (name, help, value) in levels {
-            let level = ConstGauge::new(value);
-            level.encode(encoder.encode_descriptor(name, help, None, level.metric_type())?)?;
+        for (name, help, value) in gauges {
+            let gauge = ConstGauge::new(value);
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         Ok(())
     }
@@ -203,7 +221,7 @@ impl Collector for Process {
 
 /// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// User and system time of all threads.
     pub cpu_seconds: f64,
     /// The resident set size.
@@ -214,7 +232,7 @@ pub struct Usage {
     pub open_files: u64,
 }
 
-impl Usage {
+impl ProcessUsage {
     /// Reads the usage of this process. Returns `None` if there is no `/proc`.
     pub fn of_this_process() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
@@ -223,6 +241,11 @@ impl Usage {
         let (cpu_seconds, threads) = read_stat(&stat)?;
         Some(Self { cpu_seconds, resident_bytes: read_resident(&status)?, threads, open_files })
     }
+}
+
+/// Returns the resident memory size of this process in bytes, or `None` if there is no `/proc`.
+pub fn current_resident_bytes() -> Option<u64> {
+    read_resident(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
 /// Parses the CPU seconds and the thread count from `/proc/self/stat`. The command name may contain any character, so
@@ -244,16 +267,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_shown_from_the_start() {
-        let mut exposition = Exposition::new("test");
-        let blocks = exposition.counts("blocks_refused", "Refused blocks", "reason", &["stale", "other"]);
-        let steps = exposition.spans("step_seconds", "Time of a step");
-        let read = exposition.seconds("read_seconds", "Time spent reading");
-        blocks.of("stale").inc();
-        blocks.of("never heard of").inc_by(2);
+    fn registered_metrics_are_exported() {
+        let mut registry = MetricsRegistry::new("test");
+        let blocks = registry.counter_family("blocks_refused", "Refused blocks", "reason", &["stale", "other"]);
+        let steps = registry.duration_histogram("step_seconds", "Time of a step");
+        let read = registry.seconds_counter("read_seconds", "Time spent reading");
+        blocks.with_label("stale").inc();
+        blocks.with_label("never heard of").inc_by(2);
         steps.observe(Duration::from_millis(3));
         read.add_ns(1_500_000_000);
-        let text = exposition.text().unwrap();
+        let text = registry.text().unwrap();
         for line in [
             "sheaf_blocks_refused_total{reason=\"stale\"} 1",
             "sheaf_blocks_refused_total{reason=\"other\"} 2",
@@ -268,12 +291,12 @@ mod tests {
     }
 
     #[test]
-    fn the_process_is_read_from_proc() {
+    fn process_usage_is_parsed_from_proc() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 9 0 100 1 2 3";
         assert_eq!(read_stat(stat), Some((3.0, 9)));
         assert_eq!(read_resident("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2 << 20));
         assert_eq!(read_stat("nonsense"), None);
-        let usage = Usage::of_this_process().unwrap();
+        let usage = ProcessUsage::of_this_process().unwrap();
         assert!(usage.resident_bytes > 1 << 20 && usage.threads >= 1 && usage.open_files >= 3);
     }
 }

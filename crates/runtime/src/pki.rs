@@ -1,12 +1,13 @@
-//! The cluster's own authority: a folder with a key and a certificate, made by `sheaf pki init`. Whoever
-//! holds the key can let anyone in, so it stays on the machine of whoever runs the cluster, and on
-//! coordinators that enrol workers.
+//! Public key infrastructure: the cluster's certificate authority (CA), node enrollment and certificate renewal.
 //!
-//! | file | what it does |
+//! The CA is a directory with a key and a certificate, created by `sheaf pki init`. Its key can admit any node to the
+//! cluster, so it belongs only on the administrator's machine and on coordinators that enroll workers.
+//!
+//! | file | content |
 //! |---|---|
-//! | `pki/authority.rs` | makes an authority, issues certificates, signs requests |
-//! | `pki/token.rs` | one-time join tokens: signed by the authority, verified without a network |
-//! | `pki/store.rs` | writes keys so that nobody else reads them, and nothing is half written |
+//! | `pki/authority.rs` | creates the CA, issues certificates and signs requests, using `rcgen` |
+//! | `pki/token.rs` | one-time join tokens, signed by the CA and verified offline |
+//! | `pki/store.rs` | writes key and certificate files with restricted permissions |
 
 pub(crate) mod authority;
 pub(crate) mod store;
@@ -17,15 +18,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::tls::TlsError;
 
-pub use authority::{Authority, CA_CERTIFICATE, CA_KEY, Issued, NodeRequest, Order};
-pub use store::{write_new, write_over};
-pub use token::{MAX_TTL, Token, TokenError};
+pub use authority::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, IssuedCertificate, NodeRequest};
+pub use store::{write_atomically, write_new};
+pub use token::{JoinToken, MAX_TTL, TokenError};
 
 /// An error from an operation on the certificate authority or its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
     /// The file already exists.
-    #[error("{} already exists; a certificate authority is never overwritten, because that would invalidate every certificate it issued; use it, or choose another directory", path.display())]
+    #[error("{} already exists; a certificate authority is never overwritten, because that would invalidate every certificate \
+         it issued; use it, or choose another directory", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
@@ -43,7 +45,7 @@ pub enum PkiError {
     Files(#[from] TlsError),
     /// The directory does not hold a usable CA as created by `sheaf pki init`.
     #[error("{} is not a valid Sheaf certificate authority: {reason}", path.display())]
-    NotOurs {
+    InvalidAuthority {
         /// The directory.
         path: PathBuf,
         /// The cause.
@@ -51,7 +53,7 @@ pub enum PkiError {
     },
     /// The requested certificate or token is invalid.
     #[error("{0}")]
-    Order(String),
+    InvalidRequest(String),
     /// `rcgen` or the random number source failed on input that passed validation.
     #[error("create a certificate: {0}")]
     Library(String),
@@ -65,19 +67,19 @@ impl From<rcgen::Error> for PkiError {
 
 /// The settings with which a coordinator enrolls nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Enrolling {
+pub struct EnrollmentOptions {
     /// The directory of the CA, including its key.
     pub dir: PathBuf,
     /// The lifetime of a node's certificate. It is renewed after two thirds of its lifetime or after a day, whichever
     /// comes first.
-    pub life: Duration,
+    pub lifetime: Duration,
 }
 
-impl Enrolling {
+impl EnrollmentOptions {
     /// Uses the CA in `dir` with a certificate lifetime of two weeks. A coordinator can be down for about that long
     /// before the certificates of its workers expire.
     pub fn at(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), life: Duration::from_secs(14 * 86_400) }
+        Self { dir: dir.into(), lifetime: Duration::from_secs(14 * 86_400) }
     }
 }
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 /// The role of an authenticated peer in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Role {
+pub enum PeerRole {
     /// A coordinator process.
     Coordinator,
     /// A worker process.
@@ -14,40 +14,40 @@ pub enum Role {
     Client,
 }
 
-impl Role {
+impl PeerRole {
     /// All roles.
-    pub const ALL: &'static [Role] = &[Role::Coordinator, Role::Worker, Role::Client];
+    pub const ALL: &'static [PeerRole] = &[PeerRole::Coordinator, PeerRole::Worker, PeerRole::Client];
 
     /// Returns the name used in certificates and join tokens.
     pub fn name(self) -> &'static str {
         match self {
-            Role::Coordinator => "coordinator",
-            Role::Worker => "worker",
-            Role::Client => "client",
+            PeerRole::Coordinator => "coordinator",
+            PeerRole::Worker => "worker",
+            PeerRole::Client => "client",
         }
     }
 
     /// Returns a static slice that contains only this role.
-    pub fn alone(self) -> &'static [Role] {
+    pub fn as_slice(self) -> &'static [PeerRole] {
         match self {
-            Role::Coordinator => &[Role::Coordinator],
-            Role::Worker => &[Role::Worker],
-            Role::Client => &[Role::Client],
+            PeerRole::Coordinator => &[PeerRole::Coordinator],
+            PeerRole::Worker => &[PeerRole::Worker],
+            PeerRole::Client => &[PeerRole::Client],
         }
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for PeerRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for Role {
+impl FromStr for PeerRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Role::ALL.iter().find(|role| role.name() == text);
+        let found = PeerRole::ALL.iter().find(|role| role.name() == text);
         found.copied().ok_or_else(|| format!("unknown role `{text}`; expected coordinator, worker or client"))
     }
 }

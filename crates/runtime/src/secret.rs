@@ -7,16 +7,16 @@
 use sha2::{Digest as _, Sha256};
 use tonic::metadata::{Ascii, MetadataValue};
 
-use crate::role::Role;
+use crate::role::PeerRole;
 
 /// Environment variable that carries the secret to worker processes.
 pub const SECRET_VARIABLE: &str = "SHEAF_SECRET";
 
 /// A bearer secret: 256 random bits in hex. `Debug` hides the value, so that it cannot reach a log.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
+pub struct ClusterSecret(String);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Secret(…)")
     }
@@ -25,22 +25,22 @@ impl std::fmt::Debug for Secret {
 /// The secret is not a valid HTTP header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the secret is empty or contains characters other than visible ASCII; use the value that `sheaf coordinator` wrote")]
-pub struct Malformed;
+pub struct MalformedSecretError;
 
-impl Secret {
+impl ClusterSecret {
     /// Generates a secret from the operating system's random number source.
     pub fn generate() -> std::io::Result<Self> {
         Ok(Self(hex(&random::<32>()?)))
     }
 
     /// Wraps an existing secret.
-    pub fn given(text: impl Into<String>) -> Self {
+    pub fn from_text(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
     /// Derives the secret of one role.
     #[must_use]
-    pub fn of(&self, role: Role) -> Self {
+    pub fn for_role(&self, role: PeerRole) -> Self {
         let digest = Sha256::new().chain_update("sheaf secret of a ").chain_update(role.name()).chain_update([0]);
         Self(hex(&digest.chain_update(&self.0).finalize()))
     }
@@ -51,18 +51,18 @@ impl Secret {
     }
 
     /// Returns the value of the `authorization` header.
-    pub(crate) fn header(&self) -> Result<MetadataValue<Ascii>, Malformed> {
+    pub(crate) fn header(&self) -> Result<MetadataValue<Ascii>, MalformedSecretError> {
         if self.0.is_empty() || !self.0.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(Malformed);
+            return Err(MalformedSecretError);
         }
-        let mut value: MetadataValue<Ascii> = format!("Bearer {}", self.0).parse().map_err(|_| Malformed)?;
+        let mut value: MetadataValue<Ascii> = format!("Bearer {}", self.0).parse().map_err(|_| MalformedSecretError)?;
         value.set_sensitive(true);
         Ok(value)
     }
 
     /// Returns whether an `authorization` header holds this secret. The comparison takes constant time.
     pub fn matches(&self, header: &[u8]) -> bool {
-        header.strip_prefix(b"Bearer ").is_some_and(|given| same(given, self.0.as_bytes()))
+        header.strip_prefix(b"Bearer ").is_some_and(|given| constant_time_eq(given, self.0.as_bytes()))
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 /// Compares two byte strings in a time that does not depend on where they differ.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
 
@@ -91,22 +91,22 @@ mod tests {
 
     #[test]
     fn only_the_same_secret_matches() {
-        let (secret, other) = (Secret::generate().unwrap(), Secret::generate().unwrap());
+        let (secret, other) = (ClusterSecret::generate().unwrap(), ClusterSecret::generate().unwrap());
         let header = secret.header().unwrap();
         assert!(secret.matches(header.as_encoded_bytes()));
         assert!(!other.matches(header.as_encoded_bytes()));
-        assert!(!secret.of(Role::Worker).matches(header.as_encoded_bytes()));
+        assert!(!secret.for_role(PeerRole::Worker).matches(header.as_encoded_bytes()));
         assert!(!secret.matches(b"") && !secret.matches(b"Bearer "));
-        assert_ne!(secret.of(Role::Worker), secret.of(Role::Client));
+        assert_ne!(secret.for_role(PeerRole::Worker), secret.for_role(PeerRole::Client));
     }
 
     #[test]
-    fn a_secret_does_not_show() {
-        let secret = Secret::given("canary");
+    fn debug_output_and_errors_hide_the_secret() {
+        let secret = ClusterSecret::from_text("canary");
         let header = secret.header().unwrap();
         assert_eq!(format!("{secret:?} {header:?}"), "Secret(…) Sensitive");
         for bad in ["", "two words", "line\n"] {
-            let text = Secret::given(bad).header().unwrap_err().to_string();
+            let text = ClusterSecret::from_text(bad).header().unwrap_err().to_string();
             assert!(text.contains("empty or contains") && !text.contains("words"), "{text}");
         }
     }

@@ -5,28 +5,28 @@ use tokio::sync::watch;
 
 /// The kind of shutdown that has been requested, in increasing order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Asked {
+pub enum ShutdownRequest {
     /// No signal has been received.
-    No,
+    NotRequested,
     /// After the first signal: finish the work in progress, then exit.
-    ToLeave,
+    Graceful,
     /// After the second signal: exit immediately.
-    ToStop,
+    Immediate,
 }
 
 /// Watches for shutdown requests. All clones see the same requests.
 #[derive(Debug, Clone)]
-pub struct Shutdown {
-    asked: watch::Receiver<Asked>,
+pub struct ShutdownSignal {
+    receiver: watch::Receiver<ShutdownRequest>,
 }
 
-impl Shutdown {
+impl ShutdownSignal {
     /// Installs handlers for SIGTERM and SIGINT on the current tokio runtime.
     pub fn listen() -> std::io::Result<Self> {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let (sender, asked) = watch::channel(Asked::No);
+        let (sender, asked) = watch::channel(ShutdownRequest::NotRequested);
         tokio::spawn(async move {
-            for urgency in [Asked::ToLeave, Asked::ToStop] {
+            for urgency in [ShutdownRequest::Graceful, ShutdownRequest::Immediate] {
                 tokio::select! {
                     _ = terminate.recv() => {}
                     _ = interrupt.recv() => {}
@@ -36,25 +36,25 @@ impl Shutdown {
             // There is no higher level. Keep the sender alive until all receivers are gone.
             sender.closed().await;
         });
-        Ok(Self { asked })
+        Ok(Self { receiver: asked })
     }
 
     /// Creates a signal that is triggered through the returned sender, for tests and for callers that manage shutdown
     /// themselves.
-    pub fn by_hand() -> (watch::Sender<Asked>, Self) {
-        let (sender, asked) = watch::channel(Asked::No);
-        (sender, Self { asked })
+    pub fn manual() -> (watch::Sender<ShutdownRequest>, Self) {
+        let (sender, asked) = watch::channel(ShutdownRequest::NotRequested);
+        (sender, Self { receiver: asked })
     }
 
     /// Returns the most urgent request so far.
-    pub fn so_far(&self) -> Asked {
-        *self.asked.borrow()
+    pub fn current(&self) -> ShutdownRequest {
+        *self.receiver.borrow()
     }
 
     /// Waits for a request that is at least as urgent as `at_least`, and returns it.
-    pub async fn asked(&mut self, at_least: Asked) -> Asked {
+    pub async fn wait_for(&mut self, at_least: ShutdownRequest) -> ShutdownRequest {
         // Copy the value, because the borrow guard must not be held across the `await` below.
-        let asked = self.asked.wait_for(|asked| *asked >= at_least).await.map(|asked| *asked);
+        let asked = self.receiver.wait_for(|asked| *asked >= at_least).await.map(|asked| *asked);
         match asked {
             Ok(asked) => asked,
             // The sender is gone, so no request can arrive.

@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use self::lines::Lines;
+use self::lines::LogLineLayer;
 
 /// The environment variable that selects the log format. Child processes inherit it.
 pub const FORMAT_VARIABLE: &str = "SHEAF_LOG_FORMAT";
@@ -48,34 +48,34 @@ impl FromStr for LogFormat {
 }
 
 /// The log format of this process, once logging is initialized.
-static CHOSEN: OnceLock<LogFormat> = OnceLock::new();
+static ACTIVE_FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 /// Initializes logging. Only the first call has an effect. The filter `default` applies if `SHEAF_LOG` is not set.
 pub fn init(default: &str, format: LogFormat) {
-    let (filter, wrong) = match std::env::var("SHEAF_LOG") {
-        Ok(text) => match EnvFilter::try_new(quiet_engine(&text)) {
+    let (filter, filter_error) = match std::env::var("SHEAF_LOG") {
+        Ok(text) => match EnvFilter::try_new(silence_ballista(&text)) {
             Ok(filter) => (filter, None),
-            Err(error) => (EnvFilter::new(quiet_engine("warn")), Some(error)),
+            Err(error) => (EnvFilter::new(silence_ballista("warn")), Some(error)),
         },
-        Err(_) => (EnvFilter::new(quiet_engine(default)), None),
+        Err(_) => (EnvFilter::new(silence_ballista(default)), None),
     };
-    let format = *CHOSEN.get_or_init(|| format);
+    let format = *ACTIVE_FORMAT.get_or_init(|| format);
     // This fails if a subscriber is already installed, as in tests that share a process. The first one stays.
-    let _ = tracing_subscriber::registry().with(filter).with(Lines::new(format, std::io::stderr)).try_init();
-    if let Some(error) = wrong {
+    let _ = tracing_subscriber::registry().with(filter).with(LogLineLayer::new(format, std::io::stderr)).try_init();
+    if let Some(error) = filter_error {
         tracing::error!(%error, "SHEAF_LOG is not a valid filter, such as `info` or `warn,sheaf_worker=debug`; using `warn`");
     }
 }
 
 /// Turns off the logs of each Ballista crate that `filter` does not name. Ballista logs every task, and warns about
 /// failures that Sheaf recovers from.
-fn quiet_engine(filter: &str) -> String {
-    let engine = ["ballista_core", "ballista_executor", "ballista_scheduler"];
-    let quiet = engine.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
+fn silence_ballista(filter: &str) -> String {
+    let crates = ["ballista_core", "ballista_executor", "ballista_scheduler"];
+    let quiet = crates.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
     quiet.fold(filter.to_owned(), |all, one| all + &one)
 }
 
 /// Returns the log format of this process, to pass on to child processes.
 pub fn format() -> LogFormat {
-    CHOSEN.get().copied().unwrap_or_default()
+    ACTIVE_FORMAT.get().copied().unwrap_or_default()
 }

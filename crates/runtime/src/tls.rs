@@ -26,13 +26,13 @@ use rustls::crypto::CryptoProvider;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::role::Role;
-pub use files::{Material, TlsFiles, read_certificates};
-pub(crate) use files::{certificates, key, span};
+use crate::role::PeerRole;
+pub use files::{TlsFiles, TlsMaterial, read_certificates};
+pub(crate) use files::{format_duration, read_pem_certificates, read_private_key};
 pub(crate) use leaf::ROLE_URI;
-pub use leaf::{Leaf, fingerprint};
+pub use leaf::{CertificateInfo, fingerprint};
 pub use reload::ServerTls;
-use verifier::Verifier;
+use verifier::PolicyVerifier;
 
 /// The ALPN protocol: HTTP/2.
 const ALPN: &[u8] = b"h2";
@@ -61,7 +61,8 @@ pub enum TlsError {
         reason: String,
     },
     /// Other users can access the key file.
-    #[error("the key {} can be read by others (mode {mode:03o}); run `chmod 600 {}`, and issue a new certificate if someone may have read it", path.display(), path.display())]
+    #[error("the key {} can be read by others (mode {mode:03o}); run `chmod 600 {}`, and issue a new certificate if someone \
+         may have read it", path.display(), path.display())]
     Exposed {
         /// The file.
         path: PathBuf,
@@ -69,7 +70,8 @@ pub enum TlsError {
         mode: u32,
     },
     /// The certificate has expired.
-    #[error("the certificate {} of `{name}` expired {ago} ago; issue a new one with `sheaf pki issue`, or correct this machine's clock", path.display())]
+    #[error("the certificate {} of `{name}` expired {ago} ago; issue a new one with `sheaf pki issue`, or correct this \
+         machine's clock", path.display())]
     Expired {
         /// The file.
         path: PathBuf,
@@ -107,7 +109,8 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate is for another role.
-    #[error("the certificate {} of `{name}` is for the role {found}, not {expected}; issue one with `sheaf pki issue --role {expected}`", path.display())]
+    #[error("the certificate {} of `{name}` is for the role {found}, not {expected}; issue one with `sheaf pki issue --role \
+         {expected}`", path.display())]
     WrongRole {
         /// The file.
         path: PathBuf,
@@ -116,7 +119,7 @@ pub enum TlsError {
         /// The role in the certificate.
         found: String,
         /// The required role.
-        expected: Role,
+        expected: PeerRole,
     },
     /// rustls rejected a configuration that passed validation.
     #[error("configure TLS: {0}")]
@@ -141,7 +144,7 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> 
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(material.roots)
         .with_client_auth_cert(material.chain, material.key)?;
-    Ok(with_client_habits(config))
+    Ok(with_client_defaults(config))
 }
 
 /// Returns the client configuration for enrollment, which pins the CA by its fingerprint and presents no client
@@ -150,9 +153,9 @@ pub(crate) fn joining_config(fingerprint: &str) -> Result<ClientConfig, TlsError
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(pinned::PinnedAuthority::new(fingerprint))))
+        .with_custom_certificate_verifier(Arc::new(PolicyVerifier::new(pinned::PinnedAuthority::new(fingerprint))))
         .with_no_client_auth();
-    Ok(with_client_habits(config))
+    Ok(with_client_defaults(config))
 }
 
 /// Returns a configuration like [`client_config`] that does not check the host name. The caller checks the peer's role
@@ -162,12 +165,12 @@ pub(crate) fn peer_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(peer::OfAuthority(material.roots))))
+        .with_custom_certificate_verifier(Arc::new(PolicyVerifier::new(peer::SignedByAuthority(material.roots))))
         .with_client_auth_cert(material.chain, material.key)?;
-    Ok(with_client_habits(config))
+    Ok(with_client_defaults(config))
 }
 
-fn with_client_habits(mut config: ClientConfig) -> ClientConfig {
+fn with_client_defaults(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     config
@@ -177,7 +180,7 @@ fn with_client_habits(mut config: ClientConfig) -> ClientConfig {
 ///
 /// A client may connect without a certificate, in which case it can only enroll. A certificate that it does present
 /// must be valid and issued by the cluster's CA, or the handshake fails.
-fn server_config(files: &TlsFiles, role: Role) -> Result<ServerConfig, TlsError> {
+fn server_config(files: &TlsFiles, role: PeerRole) -> Result<ServerConfig, TlsError> {
     let material = files.check(role)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(material.roots, provider())
         .allow_unauthenticated()
@@ -202,10 +205,12 @@ fn server_config(files: &TlsFiles, role: Role) -> Result<ServerConfig, TlsError>
 
 fn https_config(certificate: &Path, key_file: &Path) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13])?;
-    builder.with_no_client_auth().with_single_cert(read_certificates(certificate)?, key(key_file)?).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => {
-            TlsError::KeyMismatch { certificate: certificate.to_owned(), key: key_file.to_owned() }
-        }
-        other => other.into(),
-    })
+    builder.with_no_client_auth().with_single_cert(read_certificates(certificate)?, read_private_key(key_file)?).map_err(
+        |error| match error {
+            rustls::Error::InconsistentKeys(_) => {
+                TlsError::KeyMismatch { certificate: certificate.to_owned(), key: key_file.to_owned() }
+            }
+            other => other.into(),
+        },
+    )
 }

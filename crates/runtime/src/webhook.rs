@@ -6,12 +6,12 @@ use std::time::Duration;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{StatusCode, Url};
 use serde_json::json;
-use sheaf_records::alert::Alert;
-use sheaf_records::fault::chain;
+use sheaf_records::alert::WebhookAlert;
+use sheaf_records::error::format_error_chain;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The delays between retries, for callers that cannot persist an alert and retry later.
-const PAUSES_MS: [u64; 3] = [200, 1000, 5000];
+const RETRY_DELAYS_MS: [u64; 3] = [200, 1000, 5000];
 
 /// The request body that a webhook expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum WebhookFormat {
 }
 
 impl WebhookFormat {
-    fn encode(self, alert: &Alert) -> serde_json::Result<Vec<u8>> {
+    fn encode(self, alert: &WebhookAlert) -> serde_json::Result<Vec<u8>> {
         match self {
             Self::Json => serde_json::to_vec(alert),
             Self::Text => serde_json::to_vec(&json!({"text": alert.text})),
@@ -51,27 +51,27 @@ pub enum DeliveryError {
 
 /// An HTTP endpoint that receives alerts.
 #[derive(Clone)]
-pub struct Webhook {
+pub struct AlertWebhook {
     url: Url,
     format: WebhookFormat,
     client: reqwest::Client,
 }
 
-impl std::fmt::Debug for Webhook {
+impl std::fmt::Debug for AlertWebhook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Webhook")
     }
 }
 
-impl Webhook {
+impl AlertWebhook {
     /// Creates a webhook for an `https` address, or an `http` address on this machine. `authorization` is the value of the
     /// header of that name.
     pub fn new(address: &str, format: WebhookFormat, authorization: Option<&str>) -> Result<Self, String> {
         let url = Url::parse(address.trim()).map_err(|e| format!("the webhook address is not a valid URL: {e}"))?;
-        let is_here = url.host_str().is_some_and(|host| {
+        let is_local = url.host_str().is_some_and(|host| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         });
-        if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
+        if url.scheme() != "https" && !(url.scheme() == "http" && is_local) {
             return Err("a webhook on another machine needs https://".to_owned());
         }
         let mut headers = HeaderMap::new();
@@ -83,15 +83,15 @@ impl Webhook {
         }
         let builder =
             reqwest::Client::builder().default_headers(headers).timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
-        let client = if is_here { builder.no_proxy() } else { builder }.build().map_err(|e| chain(&e))?;
+        let client = if is_local { builder.no_proxy() } else { builder }.build().map_err(|e| format_error_chain(&e))?;
         Ok(Self { url, format, client })
     }
 
     /// Makes one attempt to deliver the alert.
-    pub async fn send(&self, alert: &Alert) -> Result<(), DeliveryError> {
+    pub async fn send(&self, alert: &WebhookAlert) -> Result<(), DeliveryError> {
         let body = self.format.encode(alert).map_err(|e| DeliveryError::Permanent(e.to_string()))?;
         let request = self.client.post(self.url.clone()).header("content-type", "application/json").body(body);
-        let status = request.send().await.map_err(|e| DeliveryError::Transient(chain(&e.without_url())))?.status();
+        let status = request.send().await.map_err(|e| DeliveryError::Transient(format_error_chain(&e.without_url())))?.status();
         let asks_to_retry = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS);
         if status.is_success() {
             Ok(())
@@ -104,8 +104,8 @@ impl Webhook {
     }
 
     /// Delivers the alert, retrying a few times after transient failures.
-    pub async fn insist(&self, alert: &Alert) -> Result<(), String> {
-        for pause in PAUSES_MS {
+    pub async fn send_with_retries(&self, alert: &WebhookAlert) -> Result<(), String> {
+        for pause in RETRY_DELAYS_MS {
             match self.send(alert).await {
                 Err(DeliveryError::Transient(why)) => tracing::debug!(why, "retrying alert delivery"),
                 outcome => return outcome.map_err(|error| error.to_string()),

@@ -1,4 +1,4 @@
-//! Conversion of a request's JSON, CSV or Arrow columns to Arrow arrays. [`sheaf_dataflow::convert`] converts them to
+//! Conversion of a request's JSON, CSV or Arrow columns to Arrow arrays. [`sheaf_formats::convert`] converts them to
 //! their training types.
 
 use std::collections::BTreeMap;
@@ -10,12 +10,12 @@ use arrow::array::{
 use arrow::compute::{CastOptions, cast_with_options, interleave};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use serde_json::Value;
-use sheaf_dataflow::convert::{ConversionError, convert};
+use sheaf_formats::convert::{ConversionError, convert};
 use sheaf_job::CsvOptions;
-use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 
 /// The rows of a request.
-pub enum Given {
+pub enum RequestRows {
     /// JSON values by column, with the same number in each. The fields of objects are columns too: `user.age` is
     /// `user_age`.
     Values(BTreeMap<String, Vec<Value>>),
@@ -28,60 +28,62 @@ pub enum Given {
 /// The format of the table that a model was trained on.
 pub(crate) struct TrainingFormat {
     /// The options for parsing values from strings.
-    pub spelling: CsvOptions,
+    pub parse_options: CsvOptions,
     /// Whether it was JSON. There, a null field may be left out, and a text column may hold numbers and booleans.
     pub is_json: bool,
 }
 
-impl Given {
+impl RequestRows {
     /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {
-            Given::Values(columns) | Given::Fields(columns) => columns.values().next().map_or(0, Vec::len),
-            Given::Batch(batch) => batch.num_rows(),
+            RequestRows::Values(columns) | RequestRows::Fields(columns) => columns.values().next().map_or(0, Vec::len),
+            RequestRows::Batch(batch) => batch.num_rows(),
         }
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
         match self {
-            Given::Values(columns) | Given::Fields(columns) => columns.contains_key(name) || !spellings(columns, name).is_empty(),
-            Given::Batch(batch) => batch.column_by_name(name).is_some(),
+            RequestRows::Values(columns) | RequestRows::Fields(columns) => {
+                columns.contains_key(name) || !column_sources(columns, name).is_empty()
+            }
+            RequestRows::Batch(batch) => batch.column_by_name(name).is_some(),
         }
     }
 
     /// Returns the names of the top-level columns.
     pub(crate) fn names(&self) -> Vec<&str> {
         match self {
-            Given::Values(columns) | Given::Fields(columns) => columns.keys().map(String::as_str).collect(),
-            Given::Batch(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
+            RequestRows::Values(columns) | RequestRows::Fields(columns) => columns.keys().map(String::as_str).collect(),
+            RequestRows::Batch(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
         }
     }
 
     /// Returns the column for a field in the field's type, or `None` if the request lacks it.
-    pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, Fault> {
+    pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, ExecutionError> {
         let (name, to) = (field.name(), field.data_type());
         let converted = match self {
-            Given::Values(columns) => {
-                let Some(values) = merge(name, spellings(columns, name))? else { return Ok(None) };
+            RequestRows::Values(columns) => {
+                let Some(values) = merge_sources(name, column_sources(columns, name))? else { return Ok(None) };
                 return convert_json(field, &values, format).map(Some);
             }
-            Given::Fields(columns) => {
+            RequestRows::Fields(columns) => {
                 let Some(fields) = columns.get(name) else { return Ok(None) };
-                let is_value = |text: &&str| !format.spelling.null.iter().any(|null| null == text);
+                let is_value = |text: &&str| !format.parse_options.null.iter().any(|null| null == text);
                 let texts: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
-                convert(name, &(Arc::new(texts) as ArrayRef), to, &format.spelling)
+                convert(name, &(Arc::new(texts) as ArrayRef), to, &format.parse_options)
             }
-            Given::Batch(batch) => {
+            RequestRows::Batch(batch) => {
                 let Some(array) = batch.column_by_name(name) else { return Ok(None) };
-                convert(name, array, to, &format.spelling)
+                convert(name, array, to, &format.parse_options)
             }
         };
-        converted.map(Some).map_err(|error| misfit(&error))
+        converted.map(Some).map_err(|error| conversion_fault(&error))
     }
 }
 
-fn misfit(error: &ConversionError) -> Fault {
-    Fault::new(Kind::Data, format!("row {}: {error}", error.row + 1))
+fn conversion_fault(error: &ConversionError) -> ExecutionError {
+    ExecutionError::new(ExecutionErrorKind::Data, format!("row {}: {error}", error.row + 1))
 }
 
 /// Splits a column name at each underscore, into the name of an object and that of a field in it.
@@ -96,7 +98,7 @@ fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Returns the values of each request column that provides the column `name`, either directly or as a nested field.
-fn spellings<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
+fn column_sources<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
     let nested = splits(name).filter_map(|(outer, inner)| {
         let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
         values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(&Value::Null)).collect())
@@ -105,11 +107,14 @@ fn spellings<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<V
 }
 
 /// Merges the sources of a column. Each row may use any one of them.
-fn merge<'a>(name: &str, mut spellings: Vec<Vec<&'a Value>>) -> Result<Option<Vec<&'a Value>>, Fault> {
-    let Some(mut merged) = spellings.pop() else { return Ok(None) };
-    for (row, value) in spellings.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !value.is_null()) {
+fn merge_sources<'a>(name: &str, mut sources: Vec<Vec<&'a Value>>) -> Result<Option<Vec<&'a Value>>, ExecutionError> {
+    let Some(mut merged) = sources.pop() else { return Ok(None) };
+    for (row, value) in sources.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !value.is_null()) {
         if !merged[row].is_null() {
-            return Err(Fault::new(Kind::Data, format!("row {}: two fields map to the column `{name}`; remove one", row + 1)));
+            return Err(ExecutionError::new(
+                ExecutionErrorKind::Data,
+                format!("row {}: two fields map to the column `{name}`; remove one", row + 1),
+            ));
         }
         merged[row] = value;
     }
@@ -167,7 +172,7 @@ fn list_item(item: &Value) -> Option<f64> {
 }
 
 /// Converts JSON values, whose types may differ from row to row.
-fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, Fault> {
+fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, ExecutionError> {
     let (name, to) = (field.name(), field.data_type());
     if format.is_json && *to == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
         let text = |value: &&Value| (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
@@ -175,7 +180,7 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
     }
     let type_of = |(row, value): (usize, &&Value)| {
         let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: to.clone() };
-        JsonType::of(value, to).ok_or_else(|| misfit(&error()))
+        JsonType::of(value, to).ok_or_else(|| conversion_fault(&error()))
     };
     let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
 
@@ -189,22 +194,22 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
         picks.push((part, row));
     }
     // Clients send decimals as strings. "1.500" must not become 1500 because the training file had decimal commas.
-    let with_points = CsvOptions { decimal: None, thousands: None, ..format.spelling.clone() };
+    let with_points = CsvOptions { decimal: None, thousands: None, ..format.parse_options.clone() };
     let parts = distinct.iter().map(|own| {
-        let spelling = if *own == JsonType::QuotedNumber { &with_points } else { &format.spelling };
+        let spelling = if *own == JsonType::QuotedNumber { &with_points } else { &format.parse_options };
         convert(name, &own.collect(values, &types), to, spelling)
     });
-    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| misfit(&error))?;
+    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_fault(&error))?;
     match &parts[..] {
         [only] => Ok(Arc::clone(only)),
-        _ => interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &picks).map_err(Fault::internal),
+        _ => interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &picks).map_err(ExecutionError::internal),
     }
 }
 
 /// Returns a column of predictions as JSON values. Floats round-trip exactly.
-pub fn values(array: &ArrayRef) -> Result<Vec<Value>, Fault> {
+pub fn to_json_values(array: &ArrayRef) -> Result<Vec<Value>, ExecutionError> {
     let strict = CastOptions { safe: false, ..CastOptions::default() };
-    let as_type = |to| cast_with_options(array, &to, &strict).map_err(Fault::internal);
+    let as_type = |to| cast_with_options(array, &to, &strict).map_err(ExecutionError::internal);
     Ok(match array.data_type() {
         DataType::Boolean => array.as_boolean().iter().map(Value::from).collect(),
         kind if kind.is_integer() => as_type(DataType::Int64)?.as_primitive::<Int64Type>().iter().map(Value::from).collect(),

@@ -9,19 +9,26 @@ pub mod model;
 pub mod watcher;
 
 use arrow::datatypes::Schema;
-use sheaf_dataflow::rows::Rows;
-use sheaf_dataflow::score::Scorer;
-use sheaf_records::artifact::Artifact;
-use sheaf_records::order::Predict;
+use sheaf_dataflow::output_rows::OutputRows;
+use sheaf_dataflow::score::ScorerSpec;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::job_request::PredictRequest;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
-pub fn scorer(artifact: Artifact, order: &Predict) -> Scorer {
-    let (key, keep, details) = (order.job.columns.key.clone(), order.keep.clone(), order.details.clone());
-    Scorer { key, keep, details, expected: artifact.expected, ..Scorer::new(artifact.pipeline, artifact.model) }
+pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {
+    let (key, keep, details) = (request.job.columns.key.clone(), request.keep.clone(), request.details.clone());
+    ScorerSpec { key, keep, details, expected: artifact.expected, ..ScorerSpec::new(artifact.pipeline, artifact.model) }
 }
 
 /// Returns the output transform that scores rows with the schema `prepared`, and counts them for `monitor` if there is
 /// one.
-pub fn rows(artifact: Artifact, order: &Predict, watcher: Option<&watcher::Watcher>, prepared: &Schema) -> Rows {
-    Rows::Scores(Box::new(scorer(artifact, order).watching(watcher.map(|watcher| watcher.watch.clone()), prepared)))
+pub fn scored_output(
+    artifact: ModelArtifact,
+    request: &PredictRequest,
+    monitor: Option<&watcher::DriftMonitor>,
+    prepared: &Schema,
+) -> OutputRows {
+    OutputRows::Scores(Box::new(
+        build_scorer(artifact, request).with_monitoring(monitor.map(|monitor| monitor.watch.clone()), prepared),
+    ))
 }

@@ -1,83 +1,90 @@
 //! Request and response body formats, shared by all protocols: JSON, CSV and Arrow IPC streams.
 
-mod stream;
+mod arrow_ipc;
 
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, StatusCode, header};
 use serde_json::Value;
-use sheaf_score::columns::Given;
+use sheaf_score::columns::RequestRows;
 
+use crate::http_error::{HttpError, bad_request};
 use crate::json_response::JSON;
-use crate::refusal::{Refusal, bad};
-pub use stream::{arrow, of_arrow};
+pub use arrow_ipc::{arrow_response, from_arrow};
 
 /// The HTTP header that gives the length of the JSON part of a body.
 pub const HEADER_LENGTH: &str = "inference-header-content-length";
 
 const ARROW: &str = "application/vnd.apache.arrow.stream";
 /// Maximum number of rows, and of values (rows times columns), in one request.
-const MOST_ROWS: usize = 1 << 20;
-const MOST_VALUES: usize = 1 << 25;
+const MAX_ROWS: usize = 1 << 20;
+const MAX_VALUES: usize = 1 << 25;
 
 /// The format of a body.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum BodyFormat {
     Json,
     Csv,
     Arrow,
 }
 
-impl Form {
+impl BodyFormat {
     /// Returns the formats of the request and of its response, from the `Content-Type` and `Accept` headers.
-    pub fn of(headers: &HeaderMap) -> Result<(Self, Self), Refusal> {
+    pub fn negotiate(headers: &HeaderMap) -> Result<(Self, Self), HttpError> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
-        let unknown =
-            |what: String| Err(Refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{what}; send {JSON}, text/csv or {ARROW}")));
+        let unknown = |what: String| {
+            Err(HttpError(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{what}; send {JSON}, text/csv or {ARROW}")))
+        };
         if !matches!(text(header::CONTENT_ENCODING).as_str(), "" | "identity") {
             return unknown("compressed bodies are not supported".into());
         }
-        let asked = match text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
+        let request_format = match text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
             // The body of a request with binary tensors begins with JSON, whatever its content type.
-            _ if headers.contains_key(HEADER_LENGTH) => Form::Json,
+            _ if headers.contains_key(HEADER_LENGTH) => BodyFormat::Json,
             // The last type is the default of `curl -d`, whatever the content.
-            "" | JSON | "application/x-www-form-urlencoded" => Form::Json,
-            "text/csv" => Form::Csv,
-            ARROW => Form::Arrow,
+            "" | JSON | "application/x-www-form-urlencoded" => BodyFormat::Json,
+            "text/csv" => BodyFormat::Csv,
+            ARROW => BodyFormat::Arrow,
             other => return unknown(format!("content type `{other}` is not supported")),
         };
         let accepts = text(header::ACCEPT);
         Ok((
-            asked,
-            if accepts.contains(ARROW) || (asked == Form::Arrow && !accepts.contains(JSON)) { Form::Arrow } else { Form::Json },
+            request_format,
+            if accepts.contains(ARROW) || (request_format == BodyFormat::Arrow && !accepts.contains(JSON)) {
+                BodyFormat::Arrow
+            } else {
+                BodyFormat::Json
+            },
         ))
     }
 }
 
 /// Rejects a request that has too many rows or values.
-pub fn few_enough(rows: usize, columns: usize) -> Result<(), Refusal> {
-    let message = || format!("a request may have at most {MOST_ROWS} rows and {MOST_VALUES} values; split it into several requests");
-    (rows <= MOST_ROWS && rows * columns <= MOST_VALUES)
+pub fn check_request_size(rows: usize, columns: usize) -> Result<(), HttpError> {
+    let message =
+        || format!("a request may have at most {MAX_ROWS} rows and {MAX_VALUES} values; split it into several requests");
+    (rows <= MAX_ROWS && rows * columns <= MAX_VALUES)
         .then_some(())
-        .ok_or_else(|| Refusal(StatusCode::PAYLOAD_TOO_LARGE, message()))
+        .ok_or_else(|| HttpError(StatusCode::PAYLOAD_TOO_LARGE, message()))
 }
 
 /// Parses JSON, also accepting Python's extensions: `NaN` is a missing value, and `Infinity` is a number.
-pub fn parse(bytes: &[u8]) -> Result<Value, Refusal> {
+pub fn parse(bytes: &[u8]) -> Result<Value, HttpError> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     serde_json::from_slice(bytes)
-        .or_else(|_| serde_json::from_slice(&strict(bytes)))
-        .map_err(|e| bad(format!("the body is not valid JSON: {e}")))
+        .or_else(|_| serde_json::from_slice(&to_strict_json(bytes)))
+        .map_err(|e| bad_request(format!("the body is not valid JSON: {e}")))
 }
 
 /// Rewrites `NaN` and `Infinity` outside strings as standard JSON.
-fn strict(mut bytes: &[u8]) -> Vec<u8> {
+fn to_strict_json(mut bytes: &[u8]) -> Vec<u8> {
     const WORDS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"Infinity", b"\"inf\""), (b"-Infinity", b"\"-inf\"")];
-    let (mut out, mut is_text) = (Vec::with_capacity(bytes.len()), false);
+    let (mut out, mut in_string) = (Vec::with_capacity(bytes.len()), false);
     while let Some(first) = bytes.first() {
-        let same = &bytes[..if *first == b'\\' { bytes.len().min(2) } else { 1 }];
-        let (from, to) = WORDS.into_iter().find(|(word, _)| !is_text && bytes.starts_with(word)).unwrap_or((same, same));
-        is_text ^= *first == b'"';
+        let unchanged = &bytes[..if *first == b'\\' { bytes.len().min(2) } else { 1 }];
+        let (from, to) =
+            WORDS.into_iter().find(|(word, _)| !in_string && bytes.starts_with(word)).unwrap_or((unchanged, unchanged));
+        in_string ^= *first == b'"';
         out.extend_from_slice(to);
         bytes = &bytes[from.len()..];
     }
@@ -85,48 +92,52 @@ fn strict(mut bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Builds request rows from named columns, which must all have the same length.
-pub fn of_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Result<Given, Refusal> {
+pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Result<RequestRows, HttpError> {
     let mut all = BTreeMap::<String, Vec<Value>>::new();
     for (name, values) in columns {
         if let Some((other, known)) = all.first_key_value().filter(|(_, known)| known.len() != values.len()) {
-            return Err(bad(format!("column `{name}` has {} values, `{other}` has {}", values.len(), known.len())));
+            return Err(bad_request(format!("column `{name}` has {} values, `{other}` has {}", values.len(), known.len())));
         }
         if all.insert(name.clone(), values).is_some() {
-            return Err(bad(format!("duplicate column `{name}`")));
+            return Err(bad_request(format!("duplicate column `{name}`")));
         }
     }
-    if all.is_empty() { Err(bad("the rows have no columns")) } else { Ok(Given::Values(all)) }
+    if all.is_empty() { Err(bad_request("the rows have no columns")) } else { Ok(RequestRows::Values(all)) }
 }
 
 /// Builds request rows from lists that each have one value per name.
-pub fn of_rows(names: Vec<String>, rows: impl IntoIterator<Item = Result<Vec<Value>, Refusal>>) -> Result<Given, Refusal> {
+pub fn from_rows(
+    names: Vec<String>,
+    rows: impl IntoIterator<Item = Result<Vec<Value>, HttpError>>,
+) -> Result<RequestRows, HttpError> {
     let mut columns = vec![Vec::new(); names.len()];
     for (number, row) in (1..).zip(rows) {
-        let row = few_enough(number, names.len()).and(row)?;
+        let row = check_request_size(number, names.len()).and(row)?;
         if row.len() != names.len() {
-            return Err(bad(format!("row {number} has {} values, not {}: {}", row.len(), names.len(), names.join(", "))));
+            return Err(bad_request(format!("row {number} has {} values, not {}: {}", row.len(), names.len(), names.join(", "))));
         }
         columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
     }
-    of_columns(names.into_iter().zip(columns))
+    from_columns(names.into_iter().zip(columns))
 }
 
 /// Parses UTF-8 CSV (RFC 4180). The delimiter is detected from the header line, and an empty field is a missing value.
-pub fn of_csv(bytes: &[u8]) -> Result<Given, Refusal> {
+pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     let header = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let delimiter = b"|\t;,".iter().copied().max_by_key(|sign| header.split(|byte| byte == sign).count()).unwrap_or(b',');
-    let (mut reader, wrong) =
-        (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad(e.to_string()));
-    if let Some(name) = reader.headers().map_err(wrong)?.iter().find(|name| name.starts_with(' ')) {
-        return Err(bad(format!(
-            "the header has a space before `{}`; remove the spaces after delimiters, because they would become part of the values",
+    let (mut reader, invalid) =
+        (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad_request(e.to_string()));
+    if let Some(name) = reader.headers().map_err(invalid)?.iter().find(|name| name.starts_with(' ')) {
+        return Err(bad_request(format!(
+            "the header has a space before `{}`; remove the spaces after delimiters, because they would become part of \
+             the values",
             name.trim()
         )));
     }
-    let names = reader.headers().map_err(wrong)?.iter().map(|name| name.trim().to_owned()).collect();
+    let names = reader.headers().map_err(invalid)?.iter().map(|name| name.trim().to_owned()).collect();
     let value = |field: &str| Value::from((!field.is_empty()).then_some(field));
-    Ok(match of_rows(names, reader.records().map(|row| Ok(row.map_err(wrong)?.iter().map(value).collect())))? {
-        Given::Values(columns) => Given::Fields(columns),
+    Ok(match from_rows(names, reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(value).collect())))? {
+        RequestRows::Values(columns) => RequestRows::Fields(columns),
         other => other,
     })
 }
@@ -136,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_python_are_read_outside_of_texts() {
+    fn python_nan_and_infinity_are_parsed_outside_strings() {
         let read = parse(br#"[NaN, "NaN", "a\"NaN\\", -Infinity, -1]"#).ok();
         assert_eq!(read, Some(serde_json::json!([null, "NaN", "a\"NaN\\", "-inf", -1])));
     }

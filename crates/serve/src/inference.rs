@@ -10,31 +10,31 @@ use arrow::datatypes::{DataType, FieldRef};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
-use sheaf_dataflow::types;
-use sheaf_records::fault::Fault;
-use sheaf_records::registry::Record;
-use sheaf_score::columns::{Given, values};
-use sheaf_score::model::{Entrance, Opened};
+use sheaf_formats::types;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::registry::ModelRecord;
+use sheaf_score::columns::{RequestRows, to_json_values};
+use sheaf_score::model::{LoadedModel, ScoringPlan};
 
 pub use self::binary::split_body;
-use crate::body::{HEADER_LENGTH, of_columns, of_rows};
+use crate::body::{HEADER_LENGTH, from_columns, from_rows};
+use crate::http_error::{HttpError, bad_request};
 use crate::json_response;
-use crate::refusal::{Refusal, bad};
 
 /// Returns the model metadata response, which lists the inputs and outputs.
-pub fn metadata(opened: &Opened, entrance: &Arc<Entrance>) -> Value {
-    let described = |field: &FieldRef| {
+pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
+    let describe = |field: &FieldRef| {
         let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
         json!({"name": field.name(), "datatype": datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
     };
-    let (record, rows) = (&opened.record, if Arc::ptr_eq(entrance, &opened.prepared) { "prepared" } else { "table" });
+    let (record, rows) = (&model.record, if Arc::ptr_eq(plan, &model.prepared) { "prepared" } else { "table" });
     json!({
         "name": record.name.as_ref().unwrap_or(&record.job_id),
         "versions": Vec::from_iter(record.version.map(|version| version.to_string())),
         "platform": "sheaf",
-        "inputs": entrance.needs.iter().map(described).collect::<Value>(),
-        "outputs": entrance.gives().fields().iter().map(described).collect::<Value>(),
-        "parameters": {"sha256": record.sha256, "rows": rows, "only_prepared": opened.only_prepared().unwrap_or_default()},
+        "inputs": plan.required_columns.iter().map(describe).collect::<Value>(),
+        "outputs": plan.output_schema().fields().iter().map(describe).collect::<Value>(),
+        "parameters": {"sha256": record.sha256, "rows": rows, "only_prepared": model.prepared_only_reason().unwrap_or_default()},
     })
 }
 
@@ -44,7 +44,7 @@ fn datatype(kind: &DataType) -> String {
         DataType::Float32 => "FP32".into(),
         DataType::Float64 => "FP64".into(),
         DataType::List(item) => datatype(item.data_type()),
-        whole if whole.is_integer() => types::name(whole).to_uppercase(),
+        integer if integer.is_integer() => types::name(integer).to_uppercase(),
         _ => "BYTES".into(),
     }
 }
@@ -59,28 +59,29 @@ struct Tensor {
 
 impl Tensor {
     /// Reads an input. If it is binary, its data is taken from the front of `raw`.
-    fn read(input: &mut Value, raw: &mut &[u8]) -> Result<Self, Refusal> {
+    fn read(input: &mut Value, raw: &mut &[u8]) -> Result<Self, HttpError> {
         fn flatten(value: Value, into: &mut Vec<Value>) {
             match value {
                 Value::Array(values) => values.into_iter().for_each(|value| flatten(value, into)),
                 value => into.push(value),
             }
         }
-        let name = input["name"].as_str().ok_or_else(|| bad("an input has no `name`"))?.to_owned();
+        let name = input["name"].as_str().ok_or_else(|| bad_request("an input has no `name`"))?.to_owned();
         let mut data = Vec::new();
         if let Some(size) = input["parameters"]["binary_data_size"].as_u64() {
             let own = usize::try_from(size).ok().and_then(|size| raw.split_off(..size));
-            let own = own
-                .ok_or_else(|| bad(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that")))?;
+            let own = own.ok_or_else(|| {
+                bad_request(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that"))
+            })?;
             data = binary::decode(&name, input["datatype"].as_str().unwrap_or_default(), own)?;
         } else {
-            flatten(input.get_mut("data").ok_or_else(|| bad(format!("input `{name}` has no `data`")))?.take(), &mut data);
+            flatten(input.get_mut("data").ok_or_else(|| bad_request(format!("input `{name}` has no `data`")))?.take(), &mut data);
         }
         let shape: Vec<usize> = serde_json::from_value(input["shape"].clone()).unwrap_or_default();
         match shape[..] {
             [rows] if rows == data.len() => Ok(Self { name, width: 1, data }),
             [rows, width @ (1..)] if rows.checked_mul(width) == Some(data.len()) => Ok(Self { name, width, data }),
-            _ => Err(bad(format!(
+            _ => Err(bad_request(format!(
                 "input `{name}` has {} values and the shape {}; the shape must be [ROWS] or [ROWS, COLUMNS] and match the values",
                 data.len(),
                 input["shape"]
@@ -90,35 +91,36 @@ impl Tensor {
 }
 
 /// Extracts the rows from a request. The columns of a single matrix are `columns`, in order.
-pub fn rows(asked: &mut Value, mut raw: &[u8], needs: &[FieldRef]) -> Result<Given, Refusal> {
-    let inputs = asked.get_mut("inputs").and_then(Value::as_array_mut);
-    let inputs = inputs.ok_or_else(|| bad("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
+pub fn parse_rows(request: &mut Value, mut raw: &[u8], columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
+    let inputs = request.get_mut("inputs").and_then(Value::as_array_mut);
+    let inputs =
+        inputs.ok_or_else(|| bad_request("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
     let tensors = inputs.iter_mut().map(|input| Tensor::read(input, &mut raw)).collect::<Result<Vec<_>, _>>()?;
     if !raw.is_empty() {
-        return Err(bad(format!("{} bytes of the body belong to no input; check each `binary_data_size`", raw.len())));
+        return Err(bad_request(format!("{} bytes of the body belong to no input; check each `binary_data_size`", raw.len())));
     }
-    let field = |name: &String| needs.iter().find(|field| field.name() == name);
+    let field = |name: &String| columns.iter().find(|field| field.name() == name);
     if let [matrix] = &tensors[..]
         && field(&matrix.name).is_none()
     {
-        return of_rows(
-            needs.iter().map(|field| field.name().clone()).collect(),
+        return from_rows(
+            columns.iter().map(|field| field.name().clone()).collect(),
             matrix.data.chunks(matrix.width).map(|row| Ok(row.to_vec())),
         );
     }
-    of_columns(tensors.into_iter().map(|Tensor { name, width, data }| {
+    from_columns(tensors.into_iter().map(|Tensor { name, width, data }| {
         let is_list = width > 1 || field(&name).is_some_and(|field| field.data_type().is_nested());
         (name, if is_list { data.chunks(width).map(Value::from).collect() } else { data })
     }))
 }
 
 /// Builds the response with the requested outputs, or with all outputs if the request names none.
-pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Response, Refusal> {
+pub fn build_response(record: &ModelRecord, request: &Value, scored: &RecordBatch) -> Result<Response, HttpError> {
     let all: Vec<&str> = scored.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
     let named: Vec<&str> =
-        asked["outputs"].as_array().into_iter().flatten().map(|output| output["name"].as_str().unwrap_or_default()).collect();
+        request["outputs"].as_array().into_iter().flatten().map(|output| output["name"].as_str().unwrap_or_default()).collect();
     if let Some(name) = named.iter().find(|name| !all.contains(name)) {
-        return Err(bad(format!("unknown output `{name}`; the model has {}", all.join(", "))));
+        return Err(bad_request(format!("unknown output `{name}`; the model has {}", all.join(", "))));
     }
     let mut wanted: Vec<(&str, &ArrayRef)> = all.iter().copied().zip(scored.columns()).collect();
     wanted.retain(|(name, _)| named.is_empty() || named.contains(name));
@@ -130,35 +132,35 @@ pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Re
         let own = named
             .iter()
             .position(|other| *other == name)
-            .and_then(|at| asked["outputs"][at]["parameters"]["binary_data"].as_bool());
-        if own.unwrap_or(asked["parameters"]["binary_data_output"] == true) {
+            .and_then(|at| request["outputs"][at]["parameters"]["binary_data"].as_bool());
+        if own.unwrap_or(request["parameters"]["binary_data_output"] == true) {
             let raw = raw.get_or_insert_default();
             let start = raw.len();
             binary::encode(&column, raw)?;
             output["parameters"] = json!({"binary_data_size": raw.len() - start});
         } else {
-            output["data"] = values(&column)?.into();
+            output["data"] = to_json_values(&column)?.into();
         }
         outputs.push(output);
     }
-    let mut answer = json!({
+    let mut response = json!({
         "model_name": record.name.as_ref().unwrap_or(&record.job_id),
         "model_version": record.version.unwrap_or(0).to_string(),
-        "id": asked["id"].as_str().unwrap_or_default(),
+        "id": request["id"].as_str().unwrap_or_default(),
     });
-    answer["outputs"] = outputs.into();
-    let Some(raw) = raw else { return Ok(json_response::json(&answer)) };
-    let mut bytes = answer.to_string().into_bytes();
+    response["outputs"] = outputs.into();
+    let Some(raw) = raw else { return Ok(json_response::json(&response)) };
+    let mut bytes = response.to_string().into_bytes();
     let length = [(HEADER_LENGTH, bytes.len().to_string())];
     bytes.extend(raw);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, bytes).into_response())
 }
 
 /// Integer and boolean tensors cannot hold nulls, so an output that has some is sent as FP64. Clients read them as NaN.
-fn as_tensor(column: &ArrayRef) -> Result<ArrayRef, Fault> {
+fn as_tensor(column: &ArrayRef) -> Result<ArrayRef, ExecutionError> {
     let is_discrete = column.data_type().is_integer() || *column.data_type() == DataType::Boolean;
     if is_discrete && column.null_count() > 0 {
-        return cast(column, &DataType::Float64).map_err(Fault::internal);
+        return cast(column, &DataType::Float64).map_err(ExecutionError::internal);
     }
     Ok(Arc::clone(column))
 }

@@ -2,16 +2,16 @@
 //!
 //! The server needs only the object store, and no coordinator or workers.
 
+mod admission;
 mod body;
 mod connections;
-mod gate;
+mod http_error;
 mod inference;
 mod json_response;
 mod metrics;
 mod mlflow;
-mod refusal;
 mod routes;
-mod served;
+mod served_model;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,17 +19,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_records::fault::{Fault, Kind};
-use sheaf_records::registry::Registry;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::registry::ModelRegistry;
 use sheaf_runtime::tls::ServerTls;
-use sheaf_runtime::webhook::Webhook;
+use sheaf_runtime::webhook::AlertWebhook;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::gate::Gate;
-use crate::metrics::Metrics;
-use crate::served::Served;
+use crate::admission::AdmissionControl;
+use crate::metrics::ServeMetrics;
+use crate::served_model::ServedModel;
 
 /// Options of the model server.
 #[derive(Debug, Clone)]
@@ -49,69 +49,69 @@ pub struct ServeOptions {
     /// Number of large requests that are scored concurrently.
     pub threads: usize,
     /// Interval at which aliases and the token file are reloaded.
-    pub follow_every: Duration,
+    pub reload_interval: Duration,
     /// Whether to monitor drift. If `None`, only models with a `monitor` section are monitored.
     pub monitor: Option<bool>,
     /// Interval whose rows are combined into one drift observation.
     pub monitor_every: Duration,
     /// The webhook that receives alerts.
-    pub alerts: Option<Webhook>,
+    pub alerts: Option<AlertWebhook>,
 }
 
 /// State shared by request handlers and background tasks.
-struct Site {
+struct ServerState {
     options: ServeOptions,
-    registry: Registry,
-    models: Vec<Served>,
-    gate: Gate,
-    metrics: Metrics,
+    registry: ModelRegistry,
+    models: Vec<ServedModel>,
+    admission: AdmissionControl,
+    metrics: ServeMetrics,
 }
 
 /// A model server whose models are loaded and whose port is open.
-pub struct Server {
+pub struct ModelServer {
     /// The address that the server listens on.
     pub address: SocketAddr,
     listener: TcpListener,
     tls: Option<ServerTls>,
-    site: Arc<Site>,
+    state: Arc<ServerState>,
 }
 
-impl Server {
+impl ModelServer {
     /// Loads the models, and then binds the port.
-    pub async fn start(registry: Registry, options: ServeOptions) -> anyhow::Result<Self> {
+    pub async fn start(registry: ModelRegistry, options: ServeOptions) -> anyhow::Result<Self> {
         if !options.listen.ip().is_loopback() && (options.tls.is_none() || options.tokens.is_none()) {
             let message = format!(
                 "refusing to listen on {} without TLS and tokens: pass --tls-cert, --tls-key and --token-file",
                 options.listen
             );
-            return Err(Fault::new(Kind::Job, message).into());
+            return Err(ExecutionError::new(ExecutionErrorKind::Job, message).into());
         }
         let tls = options.tls.clone().map(|(certificate, key)| ServerTls::https(certificate, key)).transpose()?;
-        let (gate, mut models) = (Gate::new(&options)?, Vec::new());
+        let (gate, mut models) = (AdmissionControl::new(&options)?, Vec::new());
         for reference in &options.models {
-            models.push(Served::open(&registry, reference, options.monitor).await?);
+            models.push(ServedModel::open(&registry, reference, options.monitor).await?);
         }
         let listener = TcpListener::bind(options.listen).await.with_context(|| format!("listen on {}", options.listen))?;
-        let site = Arc::new(Site { options, registry, models, gate, metrics: Metrics::new() });
-        Ok(Self { address: listener.local_addr()?, listener, tls, site })
+        let site = Arc::new(ServerState { options, registry, models, admission: gate, metrics: ServeMetrics::new() });
+        Ok(Self { address: listener.local_addr()?, listener, tls, state: site })
     }
 
     /// Returns a one-line description of each served model.
-    pub fn described(&self) -> Vec<String> {
-        self.site.models.iter().map(Served::described).collect()
+    pub fn describe_models(&self) -> Vec<String> {
+        self.state.models.iter().map(ServedModel::describe).collect()
     }
 
     /// Serves until `shutdown` completes, then finishes the requests in flight and stores the final drift observations.
-    pub async fn run(self, leave: impl Future<Output = ()>) {
-        let (answered, mut tasks) = (CancellationToken::new(), JoinSet::new());
-        for at in 0..self.site.models.len() {
-            let (site, answered) = (Arc::clone(&self.site), answered.clone());
-            tasks.spawn(async move { site.models[at].tend(&site, &answered).await });
+    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+        let (drained, mut tasks) = (CancellationToken::new(), JoinSet::new());
+        for at in 0..self.state.models.len() {
+            let (site, drained) = (Arc::clone(&self.state), drained.clone());
+            tasks.spawn(async move { site.models[at].run_background_tasks(&site, &drained).await });
         }
-        let serving = connections::serve(self.listener, self.tls, routes::router(Arc::clone(&self.site)), leave);
+        let serving = connections::serve(self.listener, self.tls, routes::router(Arc::clone(&self.state)), shutdown);
         tokio::select! {
-            () = serving => answered.cancel(),
-            never = self.site.gate.follow(&self.site.options) => match never {},
+            () = serving => drained.cancel(),
+            never = self.state.admission.reload_tokens(&self.state.options) => match never {},
         }
         tasks.join_all().await;
     }

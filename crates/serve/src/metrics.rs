@@ -1,25 +1,31 @@
 //! Prometheus metrics of the model server. The `model` label is the reference that the server was started with.
 
-use sheaf_runtime::metrics::{Count, Exposition, Figures, Level, Named, Spans};
+use sheaf_runtime::metrics::{
+    CounterMetric, DurationHistogram, DynamicLabelFamily, GaugeMetric, MetricsRegistry, ModelMonitorGauges,
+};
 
-pub struct Metrics {
-    pub requests: Named<Count, 2>,
-    pub rows: Named<Count, 1>,
-    pub seconds: Named<Spans, 1>,
-    pub version: Named<Level, 1>,
-    pub figures: Figures,
-    pub exposition: Exposition,
+pub struct ServeMetrics {
+    pub requests: DynamicLabelFamily<CounterMetric, 2>,
+    pub rows: DynamicLabelFamily<CounterMetric, 1>,
+    pub seconds: DynamicLabelFamily<DurationHistogram, 1>,
+    pub version: DynamicLabelFamily<GaugeMetric, 1>,
+    pub figures: ModelMonitorGauges,
+    pub exposition: MetricsRegistry,
 }
 
-impl Metrics {
+impl ServeMetrics {
     pub fn new() -> Self {
-        let mut e = Exposition::new("serve");
+        let mut e = MetricsRegistry::new("serve");
         Self {
-            requests: e.named("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
-            rows: e.named("serve_rows", "Rows scored", ["model"]),
-            seconds: e.named("serve_request_seconds", "Time from receiving a request's headers to its response", ["model"]),
-            version: e.named("serve_model_version", "The model version currently served", ["model"]),
-            figures: Figures::new(&mut e),
+            requests: e.dynamic_family("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
+            rows: e.dynamic_family("serve_rows", "Rows scored", ["model"]),
+            seconds: e.dynamic_family(
+                "serve_request_seconds",
+                "Time from receiving a request's headers to its response",
+                ["model"],
+            ),
+            version: e.dynamic_family("serve_model_version", "The model version currently served", ["model"]),
+            figures: ModelMonitorGauges::new(&mut e),
             exposition: e,
         }
     }

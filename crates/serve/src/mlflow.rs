@@ -5,71 +5,74 @@ use std::collections::BTreeMap;
 use arrow::array::RecordBatch;
 use arrow::datatypes::FieldRef;
 use serde_json::{Value, json};
-use sheaf_records::fault::Fault;
-use sheaf_score::columns::{Given, values};
+use sheaf_records::error::ExecutionError;
+use sheaf_score::columns::{RequestRows, to_json_values};
 
-use crate::body::{few_enough, of_columns, of_rows};
-use crate::refusal::{Refusal, bad};
+use crate::body::{check_request_size, from_columns, from_rows};
+use crate::http_error::{HttpError, bad_request};
 
 const KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "inputs"];
 
 /// Extracts the rows from a request. Unnamed values are matched to `expected`, in order.
-pub fn rows(mut asked: Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
-    let unnamed = || needs.iter().map(|field| field.name().clone()).collect();
-    if asked["params"].as_object().is_some_and(|params| !params.is_empty()) {
-        return Err(bad("`params` is not supported"));
+pub fn parse_rows(mut request: Value, expected: &[FieldRef]) -> Result<RequestRows, HttpError> {
+    let unnamed = || expected.iter().map(|field| field.name().clone()).collect();
+    if request["params"].as_object().is_some_and(|params| !params.is_empty()) {
+        return Err(bad_request("`params` is not supported"));
     }
-    let keys: Vec<&str> = KEYS.into_iter().filter(|key| asked.get(key).is_some()).collect();
+    let keys: Vec<&str> = KEYS.into_iter().filter(|key| request.get(key).is_some()).collect();
     let rows = match keys[..] {
-        [] if asked.is_array() => asked,
-        [key] => asked[key].take(),
-        _ => return Err(bad(format!("send a list of rows, or an object with exactly one of `{}`", KEYS.join("`, `")))),
+        [] if request.is_array() => request,
+        [key] => request[key].take(),
+        _ => return Err(bad_request(format!("send a list of rows, or an object with exactly one of `{}`", KEYS.join("`, `")))),
     };
     match rows {
         Value::Object(mut split) if keys == ["dataframe_split"] => {
             // A data frame built from a matrix has the column names 0, 1, 2, ..., which count as unnamed.
-            let named = split.remove("columns").map(list).filter(|names| !names.iter().enumerate().all(|(at, name)| *name == at));
+            let named =
+                split.remove("columns").map(into_list).filter(|names| !names.iter().enumerate().all(|(at, name)| *name == at));
             let name = |name: &Value| name.as_str().map_or_else(|| name.to_string(), str::to_owned);
-            let data = split.remove("data").ok_or_else(|| bad("`dataframe_split` has no `data`"))?;
-            of_rows(
+            let data = split.remove("data").ok_or_else(|| bad_request("`dataframe_split` has no `data`"))?;
+            from_rows(
                 named.map_or_else(unnamed, |names| names.iter().map(name).collect()),
-                list(data).into_iter().map(list).map(Ok),
+                into_list(data).into_iter().map(into_list).map(Ok),
             )
         }
-        Value::Object(columns) => of_columns(columns.into_iter().map(|(name, values)| (name, list(values)))),
-        Value::Array(rows) if rows.first().is_some_and(Value::is_object) => records(rows),
-        rows => of_rows(unnamed(), list(rows).into_iter().map(list).map(Ok)),
+        Value::Object(columns) => from_columns(columns.into_iter().map(|(name, values)| (name, into_list(values)))),
+        Value::Array(rows) if rows.first().is_some_and(Value::is_object) => from_records(rows),
+        rows => from_rows(unnamed(), into_list(rows).into_iter().map(into_list).map(Ok)),
     }
 }
 
 /// Returns the elements of an array, or a list of one for any other value.
-fn list(value: Value) -> Vec<Value> {
+fn into_list(value: Value) -> Vec<Value> {
     if let Value::Array(values) = value { values } else { vec![value] }
 }
 
 /// Converts a list of JSON objects to columns. A key that is absent from a row is null there.
-fn records(rows: Vec<Value>) -> Result<Given, Refusal> {
+fn from_records(rows: Vec<Value>) -> Result<RequestRows, HttpError> {
     let (count, mut columns) = (rows.len(), BTreeMap::<String, Vec<Value>>::new());
     for (at, row) in rows.into_iter().enumerate() {
-        let Value::Object(row) = row else { return Err(bad(format!("row {} is not an object, unlike the first row", at + 1))) };
+        let Value::Object(row) = row else {
+            return Err(bad_request(format!("row {} is not an object, unlike the first row", at + 1)));
+        };
         for (name, value) in row {
-            few_enough(count, columns.len())?;
+            check_request_size(count, columns.len())?;
             columns.entry(name).or_insert_with(|| vec![Value::Null; count])[at] = value;
         }
     }
-    of_columns(columns)
+    from_columns(columns)
 }
 
 /// Builds the response as MLflow does: a list of values for one output column, or a list of records for several.
-pub fn answer(scored: &RecordBatch) -> Result<Value, Fault> {
-    let mut columns = scored.columns().iter().map(values).collect::<Result<Vec<_>, _>>()?;
+pub fn build_response(scored: &RecordBatch) -> Result<Value, ExecutionError> {
+    let mut columns = scored.columns().iter().map(to_json_values).collect::<Result<Vec<_>, _>>()?;
     let names = || scored.schema_ref().fields().iter().map(|field| field.name().clone());
-    let mut answer = json!({});
-    answer["predictions"] = match &mut columns[..] {
+    let mut response = json!({});
+    response["predictions"] = match &mut columns[..] {
         [only] => std::mem::take(only).into(),
         several => (0..scored.num_rows())
             .map(|at| names().zip(several.iter_mut().map(|column| column[at].take())).collect::<Value>())
             .collect(),
     };
-    Ok(answer)
+    Ok(response)
 }

@@ -28,7 +28,7 @@ tokio::task_local! {
 }
 
 /// Runs a phase of planning with a deadline. Other tasks of the runtime keep running meanwhile.
-pub(crate) async fn limit<T>(phase: impl Future<Output = T>) -> T {
+pub(crate) async fn with_deadline<T>(phase: impl Future<Output = T>) -> T {
     let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIME, phase));
     poll_fn(|context| run_blocking(|| phase.as_mut().poll(context))).await
 }
@@ -94,11 +94,11 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::session::create_session;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     #[tokio::test]
     async fn optimizers_stop_at_the_deadline() {
-        let state = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0).state();
+        let state = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0).state();
         let logical = state.create_logical_plan("SELECT column1 + 1 FROM (VALUES (1))").await.unwrap();
         let physical = state.create_physical_plan(&logical).await.unwrap();
         let errors = DEADLINE.sync_scope(Instant::now(), || {

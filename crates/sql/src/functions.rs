@@ -10,23 +10,18 @@
 mod aggregates;
 pub(crate) mod arithmetic;
 pub(crate) mod as_trained;
-pub(crate) mod ascending;
+pub mod catalog;
 mod dates;
-pub mod extremes;
 pub(crate) mod from_text;
 mod hash_random;
 mod history;
-pub(crate) mod in_range;
+pub(crate) mod hypothesis_tests;
 pub(crate) mod interval_length;
-pub(crate) mod keep_cast;
-pub mod kept;
-pub mod known;
 mod mathematics;
-mod moments;
-pub(crate) mod null_fields;
-pub(crate) mod only_value;
-pub(crate) mod percentile;
-pub(crate) mod significance;
+pub mod min_max_total_order;
+pub(crate) mod scalar_subquery;
+pub(crate) mod sorted_distinct_agg;
+pub(crate) mod time_in_range;
 mod tokens;
 
 use arrow::datatypes::DataType;
@@ -34,40 +29,41 @@ use datafusion::common::{Result, ScalarValue, internal_err, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
+use sheaf_formats::types;
 
-use crate::types;
 pub(crate) use aggregates::aggregates;
-use mathematics::FUNCTIONS;
+use mathematics::MATH_FUNCTIONS;
 
 /// Nondeterministic functions, which return a different value on every call.
-const RANDOM: [&str; 3] = ["random", "rand", "uuid"];
+const RANDOM_FUNCTIONS: [&str; 3] = ["random", "rand", "uuid"];
 /// Functions that read the current time. [`scalar_functions`] fixes their value.
-pub const CLOCK: [&str; 7] = ["now", "current_timestamp", "localtimestamp", "current_date", "today", "current_time", "localtime"];
+pub const CLOCK_FUNCTIONS: [&str; 7] =
+    ["now", "current_timestamp", "localtimestamp", "current_date", "today", "current_time", "localtime"];
 
 /// Returns all of Sheaf's scalar functions, with `now()` fixed at `now_ns` nanoseconds since the Unix epoch.
-pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
-    let math = FUNCTIONS.map(ScalarUDF::from);
+pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
+    let math = MATH_FUNCTIONS.map(ScalarUDF::from);
     let clock = [
-        Clock { kind: ClockKind::Now, now_ns },
-        Clock { kind: ClockKind::Date, now_ns },
-        Clock { kind: ClockKind::Time, now_ns },
+        FixedClockFunc { kind: ClockKind::Now, now_ns },
+        FixedClockFunc { kind: ClockKind::Date, now_ns },
+        FixedClockFunc { kind: ClockKind::Time, now_ns },
     ];
-    let random = RANDOM.map(|name| ScalarUDF::from(Refused { name }));
-    let ours = [
-        ScalarUDF::from(arithmetic::Calculate),
-        ScalarUDF::from(as_trained::AsTrained),
-        ScalarUDF::from(from_text::FromText),
-        ScalarUDF::from(hash_random::HashRandom),
-        ScalarUDF::from(in_range::TimeInRange),
+    let random = RANDOM_FUNCTIONS.map(|name| ScalarUDF::from(RejectedFunc { name }));
+    let sheaf_functions = [
+        ScalarUDF::from(arithmetic::CalculateFunc),
+        ScalarUDF::from(as_trained::AsTrainedFunc),
+        ScalarUDF::from(from_text::FromTextFunc),
+        ScalarUDF::from(hash_random::HashRandomFunc),
+        ScalarUDF::from(time_in_range::TimeInRange),
         ScalarUDF::from(interval_length::IntervalLength),
-        ScalarUDF::from(keep_cast::KeepCast),
-        ScalarUDF::from(null_fields::NullFields),
-        ScalarUDF::from(only_value::OnlyValue),
+        ScalarUDF::from(crate::workarounds::keep_cast::KeepCast),
+        ScalarUDF::from(crate::workarounds::null_fields::NullFields),
+        ScalarUDF::from(scalar_subquery::OnlyValue),
     ];
-    let moments = moments::all().map(ScalarUDF::from);
-    let (dates, tokens) = (dates::DATES.map(ScalarUDF::from), tokens::TOKENS.map(ScalarUDF::from));
-    let all = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(ours);
-    all.chain(moments).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
+    let timestamps = crate::workarounds::to_timestamp::all().map(ScalarUDF::from);
+    let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
+    let all = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
+    all.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -79,14 +75,14 @@ enum ClockKind {
 
 /// Implements `now()`, `current_date` and `current_time` with a fixed timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Clock {
+struct FixedClockFunc {
     kind: ClockKind,
     now_ns: i64,
 }
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
-impl Clock {
+impl FixedClockFunc {
     fn value(&self) -> Result<ScalarValue> {
         Ok(match self.kind {
             ClockKind::Now => ScalarValue::TimestampNanosecond(Some(self.now_ns), Some(types::UTC.into())),
@@ -96,7 +92,7 @@ impl Clock {
     }
 }
 
-impl ScalarUDFImpl for Clock {
+impl ScalarUDFImpl for FixedClockFunc {
     fn name(&self) -> &str {
         match self.kind {
             ClockKind::Now => "now",
@@ -133,11 +129,11 @@ impl ScalarUDFImpl for Clock {
 
 /// A placeholder for a nondeterministic function. Planning a call to it fails with an explanation.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Refused {
+struct RejectedFunc {
     name: &'static str,
 }
 
-impl ScalarUDFImpl for Refused {
+impl ScalarUDFImpl for RejectedFunc {
     fn name(&self) -> &str {
         self.name
     }
@@ -167,9 +163,9 @@ mod tests {
     use std::collections::HashMap;
     use std::sync::Arc;
 
-    use super::mathematics::Math;
+    use super::mathematics::MathFunc;
     use super::*;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     /// DataFusion's math functions that are already bit-for-bit reproducible, because they use only a single IEEE 754
     /// operation, rounding, comparisons or integer arithmetic. `round` and `trunc` with a number of digits scale by a
@@ -194,7 +190,7 @@ mod tests {
     ];
 
     fn registered() -> HashMap<String, Arc<ScalarUDF>> {
-        create_session(&Stores::new(StoreOptions::default()).unwrap(), 0).state().scalar_functions().clone()
+        create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0).state().scalar_functions().clone()
     }
 
     fn is<T: Any>(function: &ScalarUDF) -> bool {
@@ -202,22 +198,22 @@ mod tests {
     }
 
     #[test]
-    fn no_mathematical_function_reaches_the_library_of_the_machine() {
-        let (theirs, session) = (datafusion::functions::math::functions(), registered());
-        assert!(theirs.len() > 30, "expected DataFusion's built-in math functions to be available");
-        for function in theirs {
+    fn no_math_function_calls_the_platform_libm() {
+        let (builtins, session) = (datafusion::functions::math::functions(), registered());
+        assert!(builtins.len() > 30, "expected DataFusion's built-in math functions to be available");
+        for function in builtins {
             for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
                 let used = &session[name];
-                let covered = is::<Math>(used) || is::<Refused>(used) || EXACT.contains(&name);
+                let covered = is::<MathFunc>(used) || is::<RejectedFunc>(used) || EXACT.contains(&name);
                 assert!(covered, "{name} is a DataFusion built-in: override it, reject it, or add it to EXACT");
             }
         }
     }
 
     #[test]
-    fn every_function_of_ours_is_there_under_all_its_names() {
+    fn every_function_is_registered_under_all_its_aliases() {
         let session = registered();
-        for function in all(0) {
+        for function in scalar_functions(0) {
             for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
                 assert_eq!(session[name].inner().as_ref().type_id(), function.inner().as_ref().type_id(), "{name}");
                 assert_eq!(session[name].name(), function.name(), "{name}");

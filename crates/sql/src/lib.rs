@@ -4,33 +4,16 @@
 
 pub mod blocking;
 pub mod bundle_schema;
-pub mod condition;
 pub mod deadline;
 pub mod functions;
 pub mod local;
+pub mod nesting_limit;
 pub mod open_table;
-pub mod operators;
 pub mod optimizer;
 pub mod physical;
+pub mod predicate;
 pub mod rowwise;
 pub mod scan;
 pub mod session;
 pub mod sql;
-
-// BEGIN TEMPORARY
-pub use sheaf_formats::batches;
-pub use sheaf_formats::convert;
-pub use sheaf_formats::delta;
-pub use sheaf_formats::formats;
-pub use sheaf_formats::parquet_file;
-pub use sheaf_formats::pinned;
-pub use sheaf_formats::rowid;
-pub use sheaf_formats::source;
-pub use sheaf_formats::table;
-pub use sheaf_formats::text;
-pub use sheaf_formats::types;
-pub use sheaf_formats::vectors;
-pub use sheaf_storage::error;
-pub use sheaf_storage::pin;
-pub use sheaf_storage::stores;
-// END TEMPORARY
+pub mod workarounds;

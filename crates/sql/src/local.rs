@@ -14,25 +14,25 @@ use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTable
 use datafusion::execution::SessionStateBuilder;
 use datafusion::physical_plan::collect;
 use datafusion::prelude::SessionContext;
-use sheaf_job::{JobError, Param};
+use sheaf_job::{JobError, JobParam};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use crate::error::DataError;
 use crate::session::create_session;
-use crate::sql::{TableShape, ViewText, message, plan_without_bundles};
-use crate::stores::Stores;
+use crate::sql::{SqlTable, SqlView, message, plan_without_bundles};
 
 /// A single-process SQL session with its tables, views and parameters.
-pub struct Local {
+pub struct LocalSqlSession {
     session: SessionContext,
-    tables: Vec<TableShape>,
-    views: Vec<ViewText>,
-    params: BTreeMap<String, Param>,
+    tables: Vec<SqlTable>,
+    views: Vec<SqlView>,
+    params: BTreeMap<String, JobParam>,
     now_ns: i64,
 }
 
 /// The result of a query.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct LocalQueryResult {
     /// The schema of the result.
     pub schema: SchemaRef,
     /// The rows. Their order is unspecified unless the query has an ORDER BY.
@@ -43,12 +43,12 @@ pub struct Answer {
     pub tables: BTreeSet<String>,
 }
 
-impl Local {
+impl LocalSqlSession {
     /// Creates a session without tables.
     ///
     /// `partitions` is DataFusion's target number of partitions, `batch_rows` is its batch size, and `now_ns` is the
     /// value of `now()` in nanoseconds since the Unix epoch.
-    pub fn new(stores: &Stores, partitions: usize, batch_rows: usize, now_ns: i64) -> Self {
+    pub fn new(stores: &StoreRegistry, partitions: usize, batch_rows: usize, now_ns: i64) -> Self {
         let state = create_session(stores, now_ns).state();
         let config = state.config().clone().with_target_partitions(partitions).with_batch_size(batch_rows);
         let state = SessionStateBuilder::new_from_existing(state).with_config(config).build();
@@ -60,27 +60,27 @@ impl Local {
     pub async fn table(&mut self, name: &str, files: &[String]) -> Result<(), DataError> {
         let failed = |e: DataFusionError| DataError::from(JobError::at(format!("tables.{name}"), message(&e)));
         let provider = self.scan(files).await.map_err(failed)?;
-        self.tables.push(TableShape { name: name.to_owned(), schema: provider.schema(), provider: Some(provider) });
+        self.tables.push(SqlTable { name: name.to_owned(), schema: provider.schema(), provider: Some(provider) });
         Ok(())
     }
 
     /// Adds a view over the tables and views before it.
     pub fn view(&mut self, name: &str, sql: &str) {
-        self.views.push(ViewText {
+        self.views.push(SqlView {
             name: name.to_owned(),
             sql: sql.to_owned(),
             path: format!("tables.{name}.sql"),
-            again: false,
+            replaces_existing: false,
         });
     }
 
     /// Sets a parameter.
-    pub fn param(&mut self, name: &str, value: Param) {
+    pub fn param(&mut self, name: &str, value: JobParam) {
         self.params.insert(name.to_owned(), value);
     }
 
     /// Runs a query.
-    pub async fn run(&self, sql: &str) -> Result<Answer, DataError> {
+    pub async fn run(&self, sql: &str) -> Result<LocalQueryResult, DataError> {
         let query = plan_without_bundles(&self.session, &self.tables, &self.views, sql, &self.params, self.now_ns, "sql").await?;
         let schema = Arc::clone(query.plan.schema().inner());
         let run = async {
@@ -88,7 +88,7 @@ impl Local {
             collect(physical, self.session.task_ctx()).await
         };
         let batches = run.await.map_err(|e| DataError::from(JobError::at("sql", message(&e))))?;
-        Ok(Answer { schema, batches, warnings: query.warnings, tables: query.tables })
+        Ok(LocalQueryResult { schema, batches, warnings: query.warnings, tables: query.tables })
     }
 
     async fn scan(&self, files: &[String]) -> QueryResult<Arc<dyn TableProvider>> {

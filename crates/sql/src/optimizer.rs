@@ -5,9 +5,7 @@
 //! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
 //! * Casts and functional dependencies are handled by the submodules.
 
-mod cast_unwrapping;
-pub(crate) mod dependencies;
-pub(crate) mod restore;
+pub(crate) mod restore_schema;
 
 use std::sync::Arc;
 
@@ -21,20 +19,24 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use crate::deadline::DeadlineRule;
 
 /// The name of DataFusion's filter pushdown rule.
-const PUSHES_FILTERS: &str = "push_down_filter";
+const FILTER_PUSHDOWN_RULE: &str = "push_down_filter";
 
-type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+pub(crate) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Rules = Vec<Rule>;
 
 /// Returns `rules` in the same order, with the unsafe ones wrapped. Every rule also checks the planning deadline.
-pub fn exact(rules: Rules) -> Rules {
-    let held_back = SingleDistinctToGroupBy::new();
+pub fn guard_rules(rules: Rules) -> Rules {
+    let single_distinct = SingleDistinctToGroupBy::new();
     let replace = |rule: Rule| -> Rule {
         match rule.name() {
-            name if name == held_back.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
-            cast_unwrapping::SIMPLIFIER => Arc::new(cast_unwrapping::ExactCastUnwrapping(rule)),
-            PUSHES_FILTERS => Arc::new(AboveTotals(rule)),
-            name if dependencies::CONSUMERS.contains(&name) => Arc::new(dependencies::WithTrueDependencies(rule)),
+            name if name == single_distinct.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
+            crate::workarounds::cast_unwrapping::SIMPLIFIER => {
+                Arc::new(crate::workarounds::cast_unwrapping::ExactCastUnwrapping(rule))
+            }
+            FILTER_PUSHDOWN_RULE => Arc::new(AboveTotals(rule)),
+            name if crate::workarounds::functional_dependencies::CONSUMERS.contains(&name) => {
+                Arc::new(crate::workarounds::functional_dependencies::WithTrueDependencies(rule))
+            }
             _ => rule,
         }
     };
@@ -59,12 +61,12 @@ impl OptimizerRule for ExactBesideDistinct {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         match &plan {
-            LogicalPlan::Aggregate(aggregate) if sums_floats(aggregate)? => Ok(Transformed::no(plan)),
+            LogicalPlan::Aggregate(aggregate) if has_float_sum(aggregate)? => Ok(Transformed::no(plan)),
             LogicalPlan::Aggregate(aggregate) => {
                 // A sum of decimal sums has ten more digits of precision than the parent nodes expect, so restore the
                 // original types.
                 let before = Arc::clone(&aggregate.schema);
-                self.0.rewrite(plan, config)?.map_data(|plan| restore::columns(plan, &before))
+                self.0.rewrite(plan, config)?.map_data(|plan| restore_schema::restore_columns(plan, &before))
             }
             _ => self.0.rewrite(plan, config),
         }
@@ -88,13 +90,13 @@ impl OptimizerRule for AboveTotals {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let pushed = match &plan {
-            LogicalPlan::Filter(filter) if has_total(&filter.input) => Transformed::no(plan),
+            LogicalPlan::Filter(filter) if is_global_aggregate(&filter.input) => Transformed::no(plan),
             _ => self.0.rewrite(plan, config)?,
         };
         pushed.transform_data(|plan| {
             let LogicalPlan::Filter(filter) = &plan else { return Ok(Transformed::no(plan)) };
             let schema = Arc::clone(filter.input.schema());
-            plan.map_expressions(|condition| unestimated(condition, &schema))
+            plan.map_expressions(|condition| block_bound_inference(condition, &schema))
         })
     }
 }
@@ -104,11 +106,11 @@ impl OptimizerRule for AboveTotals {
 ///
 /// DataFusion inverts casts and divisions as if they did not truncate. From `x / 5 = 1` it concludes that `x` is
 /// constant, and then drops a sort by `x`.
-fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn block_bound_inference(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     use Operator as O;
     let Expr::BinaryExpr(binary) = &condition else { return Ok(Transformed::no(condition)) };
     match binary.op {
-        O::And => condition.map_children(|term| unestimated(term, schema)),
+        O::And => condition.map_children(|term| block_bound_inference(term, schema)),
         O::Eq | O::Lt | O::LtEq | O::Gt | O::GtEq if !condition.contains_outer() => {
             let is_time = |expr: &Expr| matches!(expr.get_type(schema), Ok(DataType::Timestamp(..)));
             // Use `TRY_CAST` for a timestamp-to-date cast, because it still allows row group pruning.
@@ -118,15 +120,15 @@ fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
                 }
                 other => Ok(Transformed::no(other)),
             })?;
-            let cuts = condition.data.exists(|expr| Ok(cuts_off(expr, schema)))?;
-            Ok(if cuts { Transformed::yes(condition.data.is_true()) } else { condition })
+            let truncates = condition.data.exists(|expr| Ok(is_truncating(expr, schema)))?;
+            Ok(if truncates { Transformed::yes(condition.data.is_true()) } else { condition })
         }
         _ => Ok(Transformed::no(condition)),
     }
 }
 
 /// Returns whether `expr` is a truncating division or cast, which maps a range of inputs to the same value.
-fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
+fn is_truncating(expr: &Expr, schema: &DFSchema) -> bool {
     match expr {
         Expr::BinaryExpr(binary) => binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|kind| kind.is_integer()),
         Expr::Cast(cast) => match (cast.expr.get_type(schema), cast.field.data_type()) {
@@ -141,16 +143,16 @@ fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
 
 /// Returns whether `plan` is a global aggregate or has grouping sets. Looks through filters, because the pushdown rule
 /// merges adjacent filters and continues below them.
-fn has_total(plan: &LogicalPlan) -> bool {
+fn is_global_aggregate(plan: &LogicalPlan) -> bool {
     if let LogicalPlan::Filter(filter) = plan {
-        return has_total(&filter.input);
+        return is_global_aggregate(&filter.input);
     }
     let LogicalPlan::Aggregate(aggregate) = plan else { return false };
     aggregate.group_expr.is_empty() || matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)])
 }
 
 /// Returns whether the aggregate contains a non-`DISTINCT` float sum.
-fn sums_floats(aggregate: &Aggregate) -> Result<bool> {
+fn has_float_sum(aggregate: &Aggregate) -> Result<bool> {
     for expr in &aggregate.aggr_expr {
         if let Expr::AggregateFunction(call) = expr
             && call.func.name() == "sum"
@@ -171,18 +173,18 @@ mod tests {
     use datafusion::prelude::SessionContext;
 
     use super::*;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     async fn plan(sql: &str) -> String {
-        let session: SessionContext = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+        let session: SessionContext = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         let frame = session.sql(&format!("{sql} FROM (VALUES (1, 2, 0.5), (1, 3, 1.5)) AS v (g, x, y) GROUP BY g")).await;
         frame.unwrap().into_optimized_plan().unwrap().display_indent().to_string()
     }
 
     #[tokio::test]
     async fn sums_of_floats_are_not_split_and_others_are() {
-        let whole = plan("SELECT sum(y), count(DISTINCT x)").await;
-        assert_eq!(whole.matches("Aggregate:").count(), 1, "{whole}");
+        let unsplit = plan("SELECT sum(y), count(DISTINCT x)").await;
+        assert_eq!(unsplit.matches("Aggregate:").count(), 1, "{unsplit}");
         for split in ["SELECT sum(g), count(DISTINCT x)", "SELECT max(y), count(DISTINCT x)", "SELECT sum(DISTINCT y)"] {
             let split = plan(split).await;
             assert_eq!(split.matches("Aggregate:").count(), 2, "{split}");
@@ -191,15 +193,19 @@ mod tests {
 
     /// Rules are wrapped by name, so an upstream rename would silently disable a wrapper.
     #[test]
-    fn the_rules_that_are_held_back_are_among_the_rules() {
+    fn wrapped_rules_exist_in_datafusion() {
         let names = |rules: &Rules| rules.iter().map(|rule| rule.name().to_owned()).collect::<Vec<_>>();
-        let usual = Optimizer::default().rules;
-        let ours = exact(usual.clone());
-        assert_eq!(names(&usual), names(&ours));
-        let replaced = ours.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
+        let defaults = Optimizer::default().rules;
+        let guarded = guard_rules(defaults.clone());
+        assert_eq!(names(&defaults), names(&guarded));
+        let replaced = guarded.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
         assert_eq!(replaced.count(), 1);
-        assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
-        assert!(ours.iter().any(|rule| format!("{rule:?}").starts_with("ExactCastUnwrapping")));
-        assert!(dependencies::CONSUMERS.iter().all(|name| names(&usual).iter().any(|rule| rule == name)));
+        assert!(guarded.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
+        assert!(guarded.iter().any(|rule| format!("{rule:?}").starts_with("ExactCastUnwrapping")));
+        assert!(
+            crate::workarounds::functional_dependencies::CONSUMERS
+                .iter()
+                .all(|name| names(&defaults).iter().any(|rule| rule == name))
+        );
     }
 }

@@ -15,39 +15,40 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::prelude::SessionContext;
+use sheaf_formats::batches::{cast_strict, new_batch, prepared_schema};
+use sheaf_formats::types;
 use sheaf_job::JobError;
+use sheaf_storage::error::DataError;
 
-use crate::batches::{batch, cast_strict, prepared_schema};
-use crate::error::DataError;
-use crate::{sql, types};
+use crate::sql;
 
 /// A compiled row-wise query.
 #[derive(Debug)]
-pub struct Rowwise {
+pub struct RowwiseQuery {
     /// Indices of the table columns that the query reads, in the order in which it expects them.
     pub source: Vec<usize>,
     input: SchemaRef,
-    steps: Vec<Step>,
+    steps: Vec<RowwiseStep>,
     /// Schema of the prepared columns that the query returns.
     pub schema: SchemaRef,
 }
 
 #[derive(Debug)]
-enum Step {
+enum RowwiseStep {
     Filter(Arc<dyn PhysicalExpr>),
     Project(Vec<Arc<dyn PhysicalExpr>>, SchemaRef),
 }
 
 /// The result of evaluating a row-wise query on one batch.
 #[derive(Debug)]
-pub struct Evaluated {
+pub struct EvaluatedBatch {
     /// Prepared columns of the rows that passed the filters.
     pub batch: RecordBatch,
     /// Position of each retained row in the source batch.
-    pub kept: UInt32Array,
+    pub source_rows: UInt32Array,
 }
 
-impl Rowwise {
+impl RowwiseQuery {
     /// Compiles a validated row-wise plan. `columns` selects the prepared columns to compute, or all of them if it is
     /// `None`.
     pub fn compile(
@@ -75,7 +76,7 @@ impl Rowwise {
         }
         let plan = match columns {
             None => plan.clone(),
-            Some(names) => narrow(plan, names).map_err(failed)?,
+            Some(names) => project_columns(plan, names).map_err(failed)?,
         };
         let plan = crate::deadline::optimize(session, &plan).map_err(failed)?;
         let mut compiled = Self {
@@ -84,9 +85,9 @@ impl Rowwise {
             steps: Vec::new(),
             schema: prepared_schema(plan.schema().as_arrow(), path)?,
         };
-        compiled.add(&plan, path).map_err(|e| match e {
-            Compile::Query(e) => failed(e),
-            Compile::Job(e) => DataError::Job(e),
+        compiled.add_steps(&plan, path).map_err(|e| match e {
+            CompileError::Query(e) => failed(e),
+            CompileError::Job(e) => DataError::Job(e),
         })?;
         Ok(compiled)
     }
@@ -113,48 +114,48 @@ impl Rowwise {
     }
 
     /// Returns whether the query may drop rows.
-    pub fn filters(&self) -> bool {
-        self.steps.iter().any(|s| matches!(s, Step::Filter(_)))
+    pub fn has_filter(&self) -> bool {
+        self.steps.iter().any(|s| matches!(s, RowwiseStep::Filter(_)))
     }
 
     /// Computes the prepared columns of `rows` rows. `columns` must be in the order of `source`, with the table's
     /// types.
-    pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<Evaluated, DataFusionError> {
-        let mut batch = batch(&self.input, columns, rows)?;
-        let mut kept = UInt32Array::from_iter_values(0..rows as u32);
+    pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<EvaluatedBatch, DataFusionError> {
+        let mut batch = new_batch(&self.input, columns, rows)?;
+        let mut source_rows = UInt32Array::from_iter_values(0..rows as u32);
         for step in &self.steps {
             match step {
-                Step::Filter(predicate) => {
-                    let mask = mask(predicate.as_ref(), &batch)?;
+                RowwiseStep::Filter(predicate) => {
+                    let mask = evaluate_predicate(predicate.as_ref(), &batch)?;
                     batch = filter_record_batch(&batch, &mask)?;
-                    let rows = filter(&kept, &mask)?;
-                    kept = rows.as_any().downcast_ref::<UInt32Array>().expect("filter keeps the type").clone();
+                    let rows = filter(&source_rows, &mask)?;
+                    source_rows = rows.as_any().downcast_ref::<UInt32Array>().expect("filter keeps the type").clone();
                 }
-                Step::Project(exprs, schema) => {
+                RowwiseStep::Project(exprs, schema) => {
                     let rows = batch.num_rows();
                     let evaluate = |e: &Arc<dyn PhysicalExpr>| e.evaluate(&batch)?.into_array(rows);
                     let columns = exprs.iter().map(evaluate).collect::<Result<Vec<_>, _>>()?;
-                    batch = crate::batches::batch(schema, columns, rows)?;
+                    batch = sheaf_formats::batches::new_batch(schema, columns, rows)?;
                 }
             }
         }
-        Ok(Evaluated { batch: as_prepared(&batch, &self.schema)?, kept })
+        Ok(EvaluatedBatch { batch: cast_to_prepared(&batch, &self.schema)?, source_rows })
     }
 
     /// Appends the steps of `plan`, from the table scan upward.
-    fn add(&mut self, plan: &LogicalPlan, path: &str) -> Result<(), Compile> {
+    fn add_steps(&mut self, plan: &LogicalPlan, path: &str) -> Result<(), CompileError> {
         match plan {
-            LogicalPlan::SubqueryAlias(alias) => self.add(&alias.input, path),
+            LogicalPlan::SubqueryAlias(alias) => self.add_steps(&alias.input, path),
             LogicalPlan::Filter(node) => {
-                self.add(&node.input, path)?;
-                self.steps.push(Step::Filter(physical(&node.predicate, node.input.schema())?));
+                self.add_steps(&node.input, path)?;
+                self.steps.push(RowwiseStep::Filter(to_physical(&node.predicate, node.input.schema())?));
                 Ok(())
             }
             LogicalPlan::Projection(node) => {
-                self.add(&node.input, path)?;
-                let compile = |e: &Expr| physical(e, node.input.schema());
+                self.add_steps(&node.input, path)?;
+                let compile = |e: &Expr| to_physical(e, node.input.schema());
                 let exprs = node.expr.iter().map(compile).collect::<Result<Vec<_>, _>>()?;
-                self.steps.push(Step::Project(exprs, nullable(node.schema.as_arrow())));
+                self.steps.push(RowwiseStep::Project(exprs, nullable(node.schema.as_arrow())));
                 Ok(())
             }
             LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
@@ -163,45 +164,45 @@ impl Rowwise {
                 self.input = nullable(scan.projected_schema.as_arrow());
                 Ok(())
             }
-            LogicalPlan::EmptyRelation(_) => Err(Compile::Job(
+            LogicalPlan::EmptyRelation(_) => Err(CompileError::Job(
                 JobError::at(path, "the query returns no rows: its predicate is always false").hint("change the WHERE clause"),
             )),
-            other => Err(Compile::Query(DataFusionError::NotImplemented(format!("{} is not row-wise", other.display())))),
+            other => Err(CompileError::Query(DataFusionError::NotImplemented(format!("{} is not row-wise", other.display())))),
         }
     }
 }
 
-enum Compile {
+enum CompileError {
     Query(DataFusionError),
     Job(JobError),
 }
 
-impl From<DataFusionError> for Compile {
+impl From<DataFusionError> for CompileError {
     fn from(error: DataFusionError) -> Self {
-        Compile::Query(error)
+        CompileError::Query(error)
     }
 }
 
 /// Casts the result of a query to the prepared column types.
-pub fn as_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataFusionError> {
+pub fn cast_to_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataFusionError> {
     let cast = |(array, field): (&ArrayRef, &Arc<Field>)| cast_strict(array, field.data_type());
     let columns = rows.columns().iter().zip(schema.fields()).map(cast).collect::<Result<Vec<_>, _>>()?;
-    batch(schema, columns, rows.num_rows())
+    new_batch(schema, columns, rows.num_rows())
 }
 
-fn mask(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
+fn evaluate_predicate(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
     let value = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
     let mask = value.as_any().downcast_ref::<BooleanArray>();
     let mask = mask.ok_or_else(|| DataFusionError::Plan("the predicate is not a boolean".to_owned()))?;
     Ok(if mask.null_count() > 0 { prep_null_mask_filter(mask) } else { mask.clone() })
 }
 
-fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
+fn to_physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
     create_physical_expr(expr, schema, &Default::default(), &PhysicalPlanningContext::default())
 }
 
 /// Projects a plan to the columns `names`, so that the optimizer can prune the rest.
-fn narrow(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusionError> {
+fn project_columns(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusionError> {
     let schema = plan.schema();
     let positions = types::index_by_name(schema.as_arrow());
     let column = |name: &String| {

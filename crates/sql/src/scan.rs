@@ -10,8 +10,8 @@
 //!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
 //!   reader, a parse error names the column and the value but not the file and the record.
 
-mod facts;
-pub mod rows;
+pub mod row_source;
+mod statistics;
 #[cfg(test)]
 mod tests;
 
@@ -41,66 +41,66 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use object_store::ObjectMeta;
 
-use self::facts::Known;
-use crate::error::DataError;
-use crate::functions::from_text::{How, from_text};
-use crate::pin::PinnedFile;
-use crate::stores::Stores;
-use crate::table::{self, OpenTable, Partitions};
-use crate::types::{self, ColumnSpec};
-use crate::{formats, pinned};
-use sheaf_job::{CsvOptions, Format};
+use self::statistics::ScanProperties;
+use crate::functions::from_text::{ConversionSpec, from_text};
+use sheaf_formats::table::{self, OpenTable, TablePartitions};
+use sheaf_formats::types::{self, ColumnSpec};
+use sheaf_formats::{formats, pinned};
+use sheaf_job::{CsvOptions, TableFormat};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
 
 /// The result of planning a scan.
-type Scanned = QueryResult<Arc<dyn ExecutionPlan>>;
+type ScanPlanResult = QueryResult<Arc<dyn ExecutionPlan>>;
 
 /// Returns a DataFusion table provider for a pinned table. Nothing is read yet.
-pub fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
+pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
     let internal = |message: &str| DataError::internal(format!("table {name}"), message);
     // A Delta table may have no files.
     let Some(first) = table.files.first() else {
         return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
     };
-    let url = pinned::url(first)?;
+    let url = pinned::store_url(first)?;
     let format = table.source.format().ok_or_else(|| internal("materialized rows must be read by the shard reader"))?;
-    let files = table.files.iter().map(|file| located(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
-    Ok(Arc::new(Pinned {
+    let files = table.files.iter().map(|file| pinned_meta_in_store(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Arc::new(PinnedTableProvider {
         name: name.to_owned(),
         url,
         files,
         columns: table.columns.clone(),
         schema: table::planning_schema(&table.columns),
         format,
-        text: table.source.text().cloned().unwrap_or_default(),
-        known: facts::known(&table.facts, &table.columns, table.partitions.columns.len())?,
+        csv_options: table.source.csv_options().cloned().unwrap_or_default(),
+        properties: statistics::scan_properties(&table.stats, &table.columns, table.partitions.columns.len())?,
         partitions: table.partitions.clone(),
     }))
 }
 
-fn located(stores: &Stores, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<ObjectMeta, DataError> {
-    match pinned::url(file)? == *url {
-        true => pinned::meta(stores, file),
+fn pinned_meta_in_store(stores: &StoreRegistry, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<ObjectMeta, DataError> {
+    match pinned::store_url(file)? == *url {
+        true => pinned::pinned_object_meta(stores, file),
         false => Err(DataError::internal(&file.location, "the files of a table must all be in the same object store")),
     }
 }
 
 /// A DataFusion table provider over a fixed list of pinned files.
 #[derive(Debug, Clone)]
-struct Pinned {
+struct PinnedTableProvider {
     name: String,
     url: ObjectStoreUrl,
     files: Vec<ObjectMeta>,
     columns: Vec<ColumnSpec>,
     schema: SchemaRef,
-    format: Format,
+    format: TableFormat,
     /// The CSV options, if the files are CSV.
-    text: CsvOptions,
-    known: Known,
-    partitions: Partitions,
+    csv_options: CsvOptions,
+    properties: ScanProperties,
+    partitions: TablePartitions,
 }
 
 #[async_trait]
-impl TableProvider for Pinned {
+impl TableProvider for PinnedTableProvider {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
@@ -110,18 +110,20 @@ impl TableProvider for Pinned {
     }
 
     fn statistics(&self) -> Option<Statistics> {
-        Some(self.known.statistics.clone())
+        Some(self.properties.statistics.clone())
     }
 
     /// Filters are only used to prune files and row groups, so DataFusion must still evaluate them above the scan.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> QueryResult<Vec<TableProviderFilterPushDown>> {
-        let skips =
-            |filter: &Expr| self.is_about_paths(filter) || (formats::of(self.format).skips_rows() && self.prunable(filter));
-        let answer = |filter: &&Expr| match skips(filter) {
+        let skips = |filter: &Expr| {
+            self.is_partition_filter(filter)
+                || (formats::file_format(self.format).supports_pruning() && self.can_prune_row_groups(filter))
+        };
+        let pushdown = |filter: &&Expr| match skips(filter) {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
         };
-        Ok(filters.iter().map(answer).collect())
+        Ok(filters.iter().map(pushdown).collect())
     }
 
     async fn scan(
@@ -134,46 +136,49 @@ impl TableProvider for Pinned {
         let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
         table::check_readable(&self.columns, &columns, &format!("tables.{}", self.name))
             .map_err(|e| DataFusionError::External(Box::new(e)))?;
-        let (about_paths, filters): (Vec<Expr>, Vec<Expr>) = filters.iter().cloned().partition(|f| self.is_about_paths(f));
-        let table = self.narrowed(state, about_paths)?;
+        let (partition_filters, filters): (Vec<Expr>, Vec<Expr>) =
+            filters.iter().cloned().partition(|f| self.is_partition_filter(f));
+        let table = self.prune_partitions(state, partition_filters)?;
         match self.format {
-            Format::Parquet | Format::Delta => table.scan_parquet(state, columns, &filters, limit),
-            Format::Csv => table.scan_text(state, columns, limit),
-            Format::Json | Format::Arrow | Format::Avro | Format::Libsvm => table.scan_rows(state, self.format, columns, limit),
+            TableFormat::Parquet | TableFormat::Delta => table.scan_parquet(state, columns, &filters, limit),
+            TableFormat::Csv => table.scan_csv(state, columns, limit),
+            TableFormat::Json | TableFormat::Arrow | TableFormat::Avro | TableFormat::Libsvm => {
+                table.scan_rows(state, self.format, columns, limit)
+            }
         }
     }
 }
 
-impl Pinned {
+impl PinnedTableProvider {
     /// Returns whether a predicate is deterministic and refers only to partition columns.
-    fn is_about_paths(&self, filter: &Expr) -> bool {
+    fn is_partition_filter(&self, filter: &Expr) -> bool {
         let columns = filter.column_refs();
-        let is_in_path = |name: &str| self.partitions.columns.iter().any(|column| column.name == name);
-        !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_in_path(&column.name))
+        let is_partition_column = |name: &str| self.partitions.columns.iter().any(|column| column.name == name);
+        !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_partition_column(&column.name))
     }
 
     /// Applies partition pruning: returns the table with only the files that satisfy the predicates. If none does, the
     /// first file is kept.
-    fn narrowed(&self, state: &dyn Session, conditions: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
-        let Some(condition) = conjunction(conditions) else { return Ok(Cow::Borrowed(self)) };
-        let files = self.partitions.batch()?;
-        let holds = state.create_physical_expr(condition, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
-        let holds = holds.into_array(files.num_rows())?;
-        let mut kept: Vec<usize> =
-            (0..files.num_rows()).filter(|at| holds.is_valid(*at) && holds.as_boolean().value(*at)).collect();
-        if kept.is_empty() {
-            kept.push(0);
+    fn prune_partitions(&self, state: &dyn Session, predicates: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
+        let Some(condition) = conjunction(predicates) else { return Ok(Cow::Borrowed(self)) };
+        let files = self.partitions.to_record_batch()?;
+        let matches = state.create_physical_expr(condition, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
+        let matches = matches.into_array(files.num_rows())?;
+        let mut selected: Vec<usize> =
+            (0..files.num_rows()).filter(|index| matches.is_valid(*index) && matches.as_boolean().value(*index)).collect();
+        if selected.is_empty() {
+            selected.push(0);
         }
         let mut table = self.clone();
-        table.files = kept.iter().map(|at| self.files[*at].clone()).collect();
-        table.partitions.values = kept.iter().map(|at| self.partitions.values[*at].clone()).collect();
-        table.known.statistics = table.known.statistics.to_inexact();
+        table.files = selected.iter().map(|index| self.files[*index].clone()).collect();
+        table.partitions.values = selected.iter().map(|index| self.partitions.values[*index].clone()).collect();
+        table.properties.statistics = table.properties.statistics.to_inexact();
         Ok(Cow::Owned(table))
     }
 
     /// Plans a scan of whole files with a [`RowFormat`] decoder.
-    fn scan_rows(&self, state: &dyn Session, format: Format, columns: Vec<usize>, limit: Option<usize>) -> Scanned {
-        let source = rows::RowSource::try_new(format, self.in_files(Arc::clone))?;
+    fn scan_rows(&self, state: &dyn Session, format: TableFormat, columns: Vec<usize>, limit: Option<usize>) -> ScanPlanResult {
+        let source = row_source::RowSource::try_new(format, self.scan_schema(Arc::clone))?;
         self.data_source(state, Arc::new(source), columns, limit)
     }
 
@@ -187,81 +192,85 @@ impl Pinned {
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
         let touched = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
         let touched = touched.collect::<Result<BTreeSet<_>, _>>()?;
-        let prune = columns.iter().chain(&touched).all(|i| self.known.prunable[*i]);
+        let prune = columns.iter().chain(&touched).all(|i| self.properties.prunable[*i]);
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
         // Unannotated strings, UUIDs and Spark vectors are scanned in their stored types and converted above the scan.
-        let bytes = |name: &str| {
+        let stored_type = |name: &str| {
             let column = by_name.get(name)?;
             let kinds = [
-                (types::UNMARKED, DataType::Binary),
+                (types::UNMARKED_UTF8, DataType::Binary),
                 (types::UUID, DataType::FixedSizeBinary(16)),
                 (types::VECTOR, types::spark_vector()),
             ];
             kinds.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, stored)| stored)
         };
-        let stored = |field: &Arc<Field>| match bytes(field.name()) {
+        let stored = |field: &Arc<Field>| match stored_type(field.name()) {
             Some(stored) => Arc::new(Field::new(field.name(), stored, true)),
             None => Arc::clone(field),
         };
-        let mut source = ParquetSource::new(self.in_files(stored))
+        let mut source = ParquetSource::new(self.scan_schema(stored))
             .with_table_parquet_options(parquet_options(state, prune))
             .with_parquet_file_reader_factory(Arc::new(CachedParquetFileReaderFactory::new(store, cache)));
         if let Some(condition) = conjunction(filters.iter().cloned()).filter(|_| prune) {
             let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
             source = source.with_predicate(state.create_physical_expr(condition, &schema)?);
         }
-        let any = columns.iter().any(|column| bytes(self.schema.field(*column).name()).is_some());
+        let needs_conversion = columns.iter().any(|column| stored_type(self.schema.field(*column).name()).is_some());
         let scan = self.data_source(state, Arc::new(source), columns.clone(), limit)?;
-        if any { self.values(state, scan, columns, |name| bytes(name).map(|_| CsvOptions::default())) } else { Ok(scan) }
+        if needs_conversion {
+            self.project_typed_values(state, scan, columns, |name| stored_type(name).map(|_| CsvOptions::default()))
+        } else {
+            Ok(scan)
+        }
     }
 
     /// Plans a CSV scan that reads all columns as strings, with a projection above it that parses them.
-    fn scan_text(&self, state: &dyn Session, columns: Vec<usize>, limit: Option<usize>) -> QueryResult<Arc<dyn ExecutionPlan>> {
-        let options = &self.text;
+    fn scan_csv(&self, state: &dyn Session, columns: Vec<usize>, limit: Option<usize>) -> QueryResult<Arc<dyn ExecutionPlan>> {
+        let options = &self.csv_options;
         let text = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
-        let engine = EngineCsv {
+        let datafusion_options = EngineCsv {
             has_header: Some(options.header),
             delimiter: options.delimiter.map_or(b',', |delimiter| delimiter as u8),
             quote: options.quote.map_or(b'"', |quote| quote as u8),
             escape: options.escape.map(|escape| escape as u8),
             comment: options.comment.map(|comment| comment as u8),
-            newlines_in_values: Some(!self.known.splittable),
+            newlines_in_values: Some(!self.properties.splittable),
             ..EngineCsv::default()
         };
-        let source = Arc::new(CsvSource::new(self.in_files(text)).with_csv_options(engine));
+        let source = Arc::new(CsvSource::new(self.scan_schema(text)).with_csv_options(datafusion_options));
         let scan = self.data_source(state, source, columns.clone(), limit)?;
         let in_files = columns_by_name(&self.columns[..self.columns.len() - self.partitions.columns.len()]);
-        let is_read = |name: &str| {
+        let needs_parsing = |name: &str| {
             let column = in_files.get(name);
             column.is_some_and(|column| types::parse(&column.kind) != Some(DataType::Utf8) || !options.null.is_empty())
         };
         if columns.is_empty() {
             Ok(scan)
         } else {
-            self.values(state, scan, columns, |name| is_read(name).then(|| options.clone()))
+            self.project_typed_values(state, scan, columns, |name| needs_parsing(name).then(|| options.clone()))
         }
     }
 
     /// Adds a projection above a scan that converts columns to their table types. `conversion` returns the parse
     /// options for a column, or `None` if it needs no conversion.
-    fn values(
+    fn project_typed_values(
         &self,
         state: &dyn Session,
         scan: Arc<dyn ExecutionPlan>,
         columns: Vec<usize>,
-        how: impl Fn(&str) -> Option<CsvOptions>,
+        conversion: impl Fn(&str) -> Option<CsvOptions>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
-        let (below, config) = (scan.schema(), Arc::new(state.config_options().clone()));
-        let value = |(at, column): (usize, usize)| {
+        let (input_schema, config) = (scan.schema(), Arc::new(state.config_options().clone()));
+        let value = |(index, column): (usize, usize)| {
             let field = self.schema.field(column);
-            let text = Arc::new(Column::new(field.name(), at)) as Arc<dyn PhysicalExpr>;
-            let Some(csv) = how(field.name()) else { return Ok((text, field.name().clone())) };
-            let how = How { column: field.name().clone(), kind: types::name(field.data_type()), csv };
-            let how = serde_json::to_string(&how).map_err(|e| DataFusionError::External(Box::new(e)))?;
-            let arguments = vec![text, Arc::new(Literal::new(ScalarValue::Utf8(Some(how)))) as _];
-            let read = ScalarFunctionExpr::try_new(from_text(), arguments, &below, Arc::clone(&config))?;
+            let text = Arc::new(Column::new(field.name(), index)) as Arc<dyn PhysicalExpr>;
+            let Some(csv) = conversion(field.name()) else { return Ok((text, field.name().clone())) };
+            let conversion = ConversionSpec { column: field.name().clone(), kind: types::name(field.data_type()), csv };
+            let conversion = serde_json::to_string(&conversion).map_err(|e| DataFusionError::External(Box::new(e)))?;
+            let arguments = vec![text, Arc::new(Literal::new(ScalarValue::Utf8(Some(conversion)))) as _];
+            let read = ScalarFunctionExpr::try_new(from_text(), arguments, &input_schema, Arc::clone(&config))?;
             Ok((Arc::new(read) as _, field.name().clone()))
         };
         let values = columns.into_iter().enumerate().map(value).collect::<QueryResult<Vec<_>>>()?;
@@ -269,9 +278,9 @@ impl Pinned {
     }
 
     /// Returns the schema of the scan: the file columns, each mapped by `map_field`, and the partition columns.
-    fn in_files(&self, read: impl Fn(&Arc<Field>) -> Arc<Field>) -> TableSchema {
-        let held = self.schema.fields().len() - self.partitions.columns.len();
-        let fields: Vec<_> = self.schema.fields()[..held].iter().map(read).collect();
+    fn scan_schema(&self, map_field: impl Fn(&Arc<Field>) -> Arc<Field>) -> TableSchema {
+        let file_columns = self.schema.fields().len() - self.partitions.columns.len();
+        let fields: Vec<_> = self.schema.fields()[..file_columns].iter().map(map_field).collect();
         TableSchema::builder(Arc::new(Schema::new(fields))).with_table_partition_cols(self.partitions.fields()).build()
     }
 
@@ -284,20 +293,20 @@ impl Pinned {
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
         // Group the files in table order. DataFusion's own grouping would sort them by path, which begins with the
         // pinned version.
-        let most = self.files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
+        let files_per_group = self.files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let file = |(i, meta): (usize, &ObjectMeta)| PartitionedFile {
             partition_values: self.partitions.values.get(i).cloned().unwrap_or_default(),
             ..PartitionedFile::new_from_meta(meta.clone())
         };
         let files: Vec<PartitionedFile> = self.files.iter().enumerate().map(file).collect();
-        let groups = files.chunks(most).map(|files| FileGroup::new(files.to_vec())).collect();
+        let groups = files.chunks(files_per_group).map(|files| FileGroup::new(files.to_vec())).collect();
         // The CSV decoder clears a buffer for a whole batch of fields, however few rows the file has.
-        let text_rows = crate::text::batch_rows(self.columns.len());
-        let batch_size = (self.format == Format::Csv && text_rows < state.config().batch_size()).then_some(text_rows);
+        let text_rows = sheaf_formats::text::batch_rows(self.columns.len());
+        let batch_size = (self.format == TableFormat::Csv && text_rows < state.config().batch_size()).then_some(text_rows);
         let config = FileScanConfigBuilder::new(self.url.clone(), source)
             .with_batch_size(batch_size)
             .with_file_groups(groups)
-            .with_statistics(self.known.statistics.clone())
+            .with_statistics(self.properties.statistics.clone())
             .with_projection_indices(Some(columns))?
             .with_limit(limit)
             .build();
@@ -305,11 +314,11 @@ impl Pinned {
     }
 
     /// Returns whether a predicate can be used to prune row groups.
-    fn prunable(&self, filter: &Expr) -> bool {
+    fn can_prune_row_groups(&self, filter: &Expr) -> bool {
         let columns = filter.column_refs();
         !filter.is_volatile()
             && !columns.is_empty()
-            && columns.iter().all(|c| self.schema.index_of(&c.name).is_ok_and(|i| self.known.prunable[i]))
+            && columns.iter().all(|c| self.schema.index_of(&c.name).is_ok_and(|i| self.properties.prunable[i]))
     }
 }
 

@@ -13,20 +13,22 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::optimizer::Optimizer;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use object_store::ObjectStore;
+use sheaf_formats::{pinned, types};
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
-use crate::functions::known::{Known, list_functions};
+use crate::functions::catalog::{SqlFunctionInfo, describe_functions};
 use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
-use crate::stores::{StoreOptions, Stores};
-use crate::{functions, optimizer, physical, pinned, types};
+use crate::{functions, optimizer, physical};
 
 /// Disables DataFusion's check that an aggregate's physical input schema matches the logical one. Expressions such as
 /// `x IS NOT FALSE` are never null, but physical plans report them as nullable.
-pub const UNCHECKED_NULLS: bool = true;
+pub const SKIP_AGGREGATE_SCHEMA_CHECK: bool = true;
 
 /// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
 /// case-sensitive.
-pub fn create_session(stores: &Stores, now_ns: i64) -> SessionContext {
-    let runtime = RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(Registry(stores.clone()))).build_arc();
+pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
+    let runtime =
+        RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(ConfiguredStoreRegistry(stores.clone()))).build_arc();
     let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
     let state = SessionStateBuilder::new()
         .with_config(config())
@@ -35,20 +37,23 @@ pub fn create_session(stores: &Stores, now_ns: i64) -> SessionContext {
         .with_table_factories(HashMap::new())
         .with_file_formats(Vec::new())
         .with_table_functions(HashMap::new())
-        .with_optimizer_rules(optimizer::exact(Optimizer::default().rules))
+        .with_optimizer_rules(optimizer::guard_rules(Optimizer::default().rules))
         .with_physical_optimizer_rules(physical::rules())
         .with_query_planner(Arc::new(BundlePlanner))
         .build();
     let context = SessionContext::new_with_state(state);
-    for function in functions::all(now_ns) {
+    for function in functions::scalar_functions(now_ns) {
         context.register_udf(function);
     }
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
-    let ours = [functions::extremes::min(), functions::extremes::max(), functions::only_value::only_row()];
-    let ours = ours.into_iter().chain([functions::ascending::array(), functions::ascending::string()]);
-    let ours = ours.chain([functions::percentile::percentile_cont()]);
-    for function in functions::aggregates().into_iter().chain(ours).chain(functions::significance::all()) {
+    let ours =
+        [functions::min_max_total_order::min(), functions::min_max_total_order::max(), functions::scalar_subquery::only_row()];
+    let ours = ours
+        .into_iter()
+        .chain([functions::sorted_distinct_agg::sorted_array_agg(), functions::sorted_distinct_agg::sorted_string_agg()]);
+    let ours = ours.chain([crate::workarounds::percentile_cont::percentile_cont()]);
+    for function in functions::aggregates().into_iter().chain(ours).chain(functions::hypothesis_tests::all()) {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }
     context
@@ -69,29 +74,29 @@ fn config() -> SessionConfig {
     // Turn scalar subqueries into joins, as Ballista does, so that local and distributed plans agree.
     options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
     options.sql_parser.enable_ident_normalization = false;
-    options.execution.skip_physical_aggregate_schema_check = UNCHECKED_NULLS;
+    options.execution.skip_physical_aggregate_schema_check = SKIP_AGGREGATE_SCHEMA_CHECK;
     config
 }
 
 /// An object store registry that serves the configured stores and ignores new registrations.
 #[derive(Debug)]
-struct Registry(Stores);
+struct ConfiguredStoreRegistry(StoreRegistry);
 
-impl ObjectStoreRegistry for Registry {
+impl ObjectStoreRegistry for ConfiguredStoreRegistry {
     fn register_store(&self, _url: &url::Url, _store: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
         None
     }
 
     fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
         let missing = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
-        let store = if pinned::is_scheme(url.scheme()) { pinned::store(&self.0, url) } else { self.0.by_url(url) };
+        let store = if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.by_url(url) };
         store.ok_or_else(missing)
     }
 }
 
 /// Returns all user-visible functions, sorted by name.
-pub fn known() -> Vec<Known> {
-    let session = Stores::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
+pub fn list_functions() -> Vec<SqlFunctionInfo> {
+    let session = StoreRegistry::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
     let Ok(session) = session else { return Vec::new() };
-    list_functions(&session.state())
+    describe_functions(&session.state())
 }

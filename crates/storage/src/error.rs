@@ -123,14 +123,14 @@ impl DataError {
 
     /// Returns whether the same call may succeed later, because the store or the disk failed and the job and data are
     /// not at fault.
-    pub fn retryable(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         use object_store::Error as E;
         matches!(self, Self::Store { source: E::Generic { .. } | E::JoinError { .. }, .. } | Self::Spill { .. })
     }
 
     /// Returns whether the error may be specific to this machine or process, so that the same call may succeed on
     /// another one. Examples are a directory that is not mounted or not allowed here, and a full disk.
-    pub fn is_of_machine(&self) -> bool {
+    pub fn is_host_specific(&self) -> bool {
         match self {
             Self::Denied { .. } | Self::NotFound { .. } | Self::InputChanged { .. } => true,
             Self::Spill { source, .. } => source.kind() == std::io::ErrorKind::StorageFull,
@@ -139,7 +139,7 @@ impl DataError {
     }
 
     /// Returns whether the job itself must be changed.
-    pub fn is_job(&self) -> bool {
+    pub fn is_job_error(&self) -> bool {
         matches!(self, Self::Job(_))
     }
 }

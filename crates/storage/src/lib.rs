@@ -3,9 +3,9 @@
 //! Input files are pinned by size, modification time and ETag, so a read fails if a file has changed since planning.
 //! This crate does not decode any file format and does not use DataFusion.
 
-mod confine;
 pub mod error;
 pub mod pin;
 pub mod read_transform;
+mod sandbox;
 pub mod scratch;
 pub mod stores;

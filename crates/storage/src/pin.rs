@@ -20,15 +20,15 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::error::DataError;
-use crate::read_transform::Packing;
+use crate::read_transform::FileDecoding;
 use crate::stores::metadata_cache::{ContentKey, EncodedFooter, MetadataCache};
-use crate::stores::{Stores, is_remote};
+use crate::stores::{StoreRegistry, is_remote};
 
 /// The number of files that are opened concurrently.
-pub const PARALLEL: usize = 16;
+pub const MAX_CONCURRENT_OPENS: usize = 16;
 
 /// The size of one read when a large range is streamed.
-pub const PIECE: u64 = 4 << 20;
+pub const READ_CHUNK_BYTES: u64 = 4 << 20;
 
 /// The location and version of a file at the time when the job was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ pub struct PinnedFile {
     pub modified_ns: i64,
     /// The decompression, transcoding or rewriting that is applied while reading, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub packing: Option<Packing>,
+    pub packing: Option<FileDecoding>,
 }
 
 impl PinnedFile {
     /// Pins the object at a canonical location.
-    pub async fn pin(stores: &Stores, location: &str, path: String) -> Result<Self, DataError> {
+    pub async fn pin(stores: &StoreRegistry, location: &str, path: String) -> Result<Self, DataError> {
         let (store, key) = stores.resolve(location)?;
         let meta = store.head(&key).await.map_err(|e| DataError::store("read", location, e))?;
         Ok(Self {
@@ -65,7 +65,7 @@ impl PinnedFile {
     }
 
     /// Opens the file for reading; nothing is read yet.
-    pub fn open(&self, stores: &Stores) -> Result<PinnedObject, DataError> {
+    pub fn open(&self, stores: &StoreRegistry) -> Result<PinnedObject, DataError> {
         let (store, path) = stores.resolve(&self.location)?;
         Ok(PinnedObject { footers: Some(stores.footer_cache()), ..self.open_in(store, path, stores.meter()) })
     }
@@ -119,17 +119,17 @@ impl PinnedObject {
     /// Reads a byte range. Fails if the file has changed.
     pub async fn read(&self, range: Range<u64>) -> Result<Bytes, DataError> {
         let bytes = self.fetch(range).await?;
-        self.look_again().await?;
+        self.verify_unchanged().await?;
         Ok(bytes)
     }
 
     /// Streams a byte range in chunks of [`READ_CHUNK_BYTES`].
-    pub fn pieces(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DataError>> {
+    pub fn stream_range(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DataError>> {
         stream::try_unfold((self, range), |(object, range)| async move {
             if range.is_empty() {
                 return Ok(None);
             }
-            let end = range.end.min(range.start + PIECE);
+            let end = range.end.min(range.start + READ_CHUNK_BYTES);
             let bytes = object.read(range.start..end).await?;
             Ok(Some((bytes, (object, end..range.end))))
         })
@@ -138,21 +138,21 @@ impl PinnedObject {
 
     /// Reads several byte ranges. For a remote file, nearby ranges are coalesced into one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
-        let found = match self.opened().await? {
-            Some(file) => self.read_all(file, ranges.to_vec()).await?,
+        let found = match self.open_local().await? {
+            Some(file) => self.read_local_ranges(file, ranges.to_vec()).await?,
             None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await?,
         };
-        self.look_again().await?;
+        self.verify_unchanged().await?;
         Ok(found)
     }
 
     /// Opens the file and checks its version if it is local. Returns `None` for a remote file.
-    async fn opened(&self) -> Result<Option<File>, DataError> {
+    async fn open_local(&self) -> Result<Option<File>, DataError> {
         if !self.local {
             return Ok(None);
         }
-        let result = self.store.get_opts(&self.path, self.conditions()).await.map_err(|e| self.error(e))?;
-        self.compare(result.meta.size, result.meta.e_tag.as_deref())?;
+        let result = self.store.get_opts(&self.path, self.preconditions()).await.map_err(|e| self.to_data_error(e))?;
+        self.check_version(result.meta.size, result.meta.e_tag.as_deref())?;
         Ok(match result.payload {
             GetResultPayload::File(file, _) => Some(file),
             GetResultPayload::Stream(_) => None,
@@ -161,15 +161,17 @@ impl PinnedObject {
 
     /// Reads ranges of a local file without coalescing them. All are read in one blocking task, because waking a thread
     /// costs as much as reading a small column.
-    async fn read_all(&self, file: File, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, DataError> {
+    async fn read_local_ranges(&self, file: File, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, DataError> {
         if ranges.iter().any(|range| range.end > self.file.size) {
-            return Err(self.changed());
+            return Err(self.changed_error());
         }
         let read = tokio::task::spawn_blocking(move || ranges.iter().map(|range| read_range(&file, range)).collect());
         let found: Vec<Bytes> = match read.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(found) => found,
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(self.changed()),
-            Err(error) => return Err(self.error(object_store::Error::Generic { store: "local", source: Box::new(error) })),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(self.changed_error()),
+            Err(error) => {
+                return Err(self.to_data_error(object_store::Error::Generic { store: "local", source: Box::new(error) }));
+            }
         };
         self.meter.fetch_add(found.iter().map(|bytes| bytes.len() as u64).sum(), Ordering::Relaxed);
         Ok(found)
@@ -180,28 +182,28 @@ impl PinnedObject {
             return Ok(Bytes::new());
         }
         let wanted = range.end - range.start;
-        let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.conditions() };
-        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.error(e))?;
-        self.compare(result.meta.size, result.meta.e_tag.as_deref())?;
-        let bytes = result.bytes().await.map_err(|e| self.error(e))?;
+        let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.preconditions() };
+        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.to_data_error(e))?;
+        self.check_version(result.meta.size, result.meta.e_tag.as_deref())?;
+        let bytes = result.bytes().await.map_err(|e| self.to_data_error(e))?;
         self.meter.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         match bytes.len() as u64 == wanted {
             true => Ok(bytes),
-            false => Err(self.changed()),
+            false => Err(self.changed_error()),
         }
     }
 
     /// Checks that a local file still has its pinned version. It is called after each read.
-    async fn look_again(&self) -> Result<(), DataError> {
+    async fn verify_unchanged(&self) -> Result<(), DataError> {
         if !self.local {
             return Ok(());
         }
-        let options = GetOptions { head: true, ..self.conditions() };
-        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.error(e))?;
-        self.compare(result.meta.size, result.meta.e_tag.as_deref())
+        let options = GetOptions { head: true, ..self.preconditions() };
+        let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.to_data_error(e))?;
+        self.check_version(result.meta.size, result.meta.e_tag.as_deref())
     }
 
-    fn conditions(&self) -> GetOptions {
+    fn preconditions(&self) -> GetOptions {
         // A weak ETag never satisfies `If-Match` (RFC 9110, 13.1.1), so it is only compared with the ETag of the
         // response.
         let if_match = self.file.etag.clone().filter(|tag| !tag.starts_with("W/"));
@@ -213,21 +215,21 @@ impl PinnedObject {
         GetOptions { if_match, if_unmodified_since, ..Default::default() }
     }
 
-    fn compare(&self, size: u64, etag: Option<&str>) -> Result<(), DataError> {
+    fn check_version(&self, size: u64, etag: Option<&str>) -> Result<(), DataError> {
         let same = size == self.file.size && (self.file.etag.is_none() || self.file.etag.as_deref() == etag);
-        if same { Ok(()) } else { Err(self.changed()) }
+        if same { Ok(()) } else { Err(self.changed_error()) }
     }
 
-    fn changed(&self) -> DataError {
+    fn changed_error(&self) -> DataError {
         DataError::InputChanged { file: self.file.location.clone() }
     }
 
-    fn error(&self, source: object_store::Error) -> DataError {
+    fn to_data_error(&self, source: object_store::Error) -> DataError {
         match source {
-            object_store::Error::Precondition { .. } => self.changed(),
-            object_store::Error::NotFound { .. } => {
-                DataError::InputChanged { file: format!("{} no longer exists, or is not available on this machine", self.file.location) }
-            }
+            object_store::Error::Precondition { .. } => self.changed_error(),
+            object_store::Error::NotFound { .. } => DataError::InputChanged {
+                file: format!("{} no longer exists, or is not available on this machine", self.file.location),
+            },
             other => DataError::store("read", &self.file.location, other),
         }
     }
@@ -258,12 +260,12 @@ mod tests {
     use crate::stores::StoreOptions;
 
     #[tokio::test]
-    async fn ranges_of_a_local_file_are_read_exactly_and_only_of_what_is_pinned() {
+    async fn local_range_reads_are_exact_and_fail_after_a_change() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().canonicalize().unwrap().join("file");
         std::fs::write(&path, b"0123456789").unwrap();
         let stores =
-            Stores::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() }).unwrap();
+            StoreRegistry::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() }).unwrap();
         let pinned = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap().open(&stores).unwrap();
         assert_eq!(pinned.read_ranges(&[7..10, 1..3, 2..4, 5..5]).await.unwrap(), ["789", "12", "23", ""]);
         assert_eq!(stores.take_bytes_read(), 7);

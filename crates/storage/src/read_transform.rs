@@ -14,25 +14,25 @@ use sheaf_job::CsvOptions;
 /// The conversions that are applied to a file's bytes when it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Packing {
+pub struct FileDecoding {
     /// The compression format, if the file is compressed.
-    pub compression: Option<Compression>,
+    pub compression: Option<TextCompression>,
     /// The character encoding, by its name in the WHATWG Encoding Standard. `None` means UTF-8.
     pub encoding: Option<String>,
     /// The number of lines to skip before the header.
     pub skip: u32,
     /// The deleted rows and renamed columns of a Parquet file. If this is set, the other fields are unused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewritten: Option<Rewritten>,
+    pub rewritten: Option<ParquetRewrite>,
     /// The alignment of the file's columns to the table's, if they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<Order>,
+    pub order: Option<ColumnAlignment>,
 }
 
 /// A compression format of text files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Compression {
+pub enum TextCompression {
     /// gzip, with one or several members.
     Gzip,
     /// Zstandard.
@@ -43,29 +43,29 @@ pub enum Compression {
     Xz,
 }
 
-impl Compression {
-    const ALL: [(Compression, &'static str, &'static [u8]); 4] = [
-        (Compression::Gzip, "gzip", b"\x1f\x8b"),
-        (Compression::Zstd, "zstd", b"\x28\xb5\x2f\xfd"),
-        (Compression::Bzip2, "bzip2", b"BZh"),
-        (Compression::Xz, "xz", b"\xfd7zXZ\0"),
+impl TextCompression {
+    const ALL: [(TextCompression, &'static str, &'static [u8]); 4] = [
+        (TextCompression::Gzip, "gzip", b"\x1f\x8b"),
+        (TextCompression::Zstd, "zstd", b"\x28\xb5\x2f\xfd"),
+        (TextCompression::Bzip2, "bzip2", b"BZh"),
+        (TextCompression::Xz, "xz", b"\xfd7zXZ\0"),
     ];
 
     /// Detects the compression from a file's magic bytes.
-    pub fn of(first: &[u8]) -> Option<Self> {
-        Self::ALL.iter().find(|(_, _, magic)| first.starts_with(magic)).map(|(packed, _, _)| *packed)
+    pub fn from_magic_bytes(first: &[u8]) -> Option<Self> {
+        Self::ALL.iter().find(|(_, _, magic)| first.starts_with(magic)).map(|(compression, _, _)| *compression)
     }
 
     fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(packed, _, _)| *packed == self).map_or("", |(_, name, _)| name)
+        Self::ALL.iter().find(|(compression, _, _)| *compression == self).map_or("", |(_, name, _)| name)
     }
 }
 
 /// Formats the decoding for the path of a pinned file, as in `gzip+windows-1252+0`. A Parquet rewrite is appended after
 /// `+`, or a column alignment after `+o`, as hex-encoded JSON.
-impl fmt::Display for Packing {
+impl fmt::Display for FileDecoding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let compression = self.compression.map_or("plain", Compression::name);
+        let compression = self.compression.map_or("plain", TextCompression::name);
         write!(f, "{compression}+{}+{}", self.encoding.as_deref().unwrap_or("UTF-8"), self.skip)?;
         let (mark, json) = match (&self.rewritten, &self.order) {
             (Some(rewritten), _) => ("+", serde_json::to_vec(rewritten)),
@@ -77,7 +77,7 @@ impl fmt::Display for Packing {
     }
 }
 
-impl FromStr for Packing {
+impl FromStr for FileDecoding {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -91,7 +91,7 @@ impl FromStr for Packing {
         };
         let compression = match compression {
             "plain" => None,
-            name => Some(Compression::ALL.iter().find(|(_, known, _)| *known == name).ok_or(())?.0),
+            name => Some(TextCompression::ALL.iter().find(|(_, known, _)| *known == name).ok_or(())?.0),
         };
         let encoding = (encoding != UTF_8.name()).then(|| encoding.to_owned());
         Ok(Self { compression, encoding, skip: skip.parse().map_err(|_| ())?, rewritten, order })
@@ -105,7 +105,7 @@ fn from_json<T: DeserializeOwned>(hex: &str) -> Result<T, ()> {
 /// The position of each of the table's columns in one file, and the dialect of that file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+pub struct ColumnAlignment {
     /// The position in the file of each column of the table.
     pub places: Vec<usize>,
     /// The delimiter and the quote character of the file.
@@ -116,26 +116,27 @@ pub struct Order {
 }
 
 // `CsvOptions` contains no floats, so equality is total.
-impl Eq for Order {}
+impl Eq for ColumnAlignment {}
 
-impl Order {
+impl ColumnAlignment {
     /// Returns the alignment of a file that has the same columns as the first file, in another order. Otherwise returns
     /// `None`.
-    pub fn of(first: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
-        Self::within(first, own, options).filter(|order| order.absent.is_empty())
+    pub fn for_permutation(first: &[String], file_columns: &[String], options: &CsvOptions) -> Option<Self> {
+        Self::for_subset(first, file_columns, options).filter(|order| order.absent.is_empty())
     }
 
     /// Returns the alignment of a file that has a subset of the table's columns. Returns `None` if it needs none, has
     /// other columns, or uses a dialect that cannot be rewritten.
-    pub fn within(all: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
+    pub fn for_subset(table_columns: &[String], file_columns: &[String], options: &CsvOptions) -> Option<Self> {
         let is_plain = options.escape.is_none() && options.comment.is_none() && options.header;
-        let (in_table, in_file): (HashSet<&String>, HashSet<&String>) = (all.iter().collect(), own.iter().collect());
-        if !is_plain || all == own || !in_file.is_subset(&in_table) {
+        let (in_table, in_file): (HashSet<&String>, HashSet<&String>) =
+            (table_columns.iter().collect(), file_columns.iter().collect());
+        if !is_plain || table_columns == file_columns || !in_file.is_subset(&in_table) {
             return None;
         }
-        let absent: Vec<String> = all.iter().filter(|name| !in_file.contains(name)).cloned().collect();
-        let place_of: HashMap<&String, usize> = own.iter().chain(&absent).zip(0..).collect();
-        let places = all.iter().map(|name| place_of.get(name).copied()).collect::<Option<_>>()?;
+        let absent: Vec<String> = table_columns.iter().filter(|name| !in_file.contains(name)).cloned().collect();
+        let index_of: HashMap<&String, usize> = file_columns.iter().chain(&absent).zip(0..).collect();
+        let places = table_columns.iter().map(|name| index_of.get(name).copied()).collect::<Option<_>>()?;
         let csv = CsvOptions { delimiter: options.delimiter, quote: options.quote, ..CsvOptions::default() };
         Some(Self { places, csv, absent })
     }
@@ -145,7 +146,7 @@ impl Order {
 /// of the Parquet reader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Rewritten {
+pub struct ParquetRewrite {
     /// URL of the table.
     pub table: String,
     /// Maps column names in the file to logical names, where they differ.
@@ -173,28 +174,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packings_round_trip() {
+    fn decodings_round_trip() {
         let all = [
-            Packing::default(),
-            Packing {
-                compression: Some(Compression::Gzip),
+            FileDecoding::default(),
+            FileDecoding {
+                compression: Some(TextCompression::Gzip),
                 encoding: Some("windows-1252".into()),
                 skip: 3,
-                ..Packing::default()
+                ..FileDecoding::default()
             },
-            Packing {
-                order: Order::of(&["a".into(), "b".into()], &["b".into(), "a".into()], &CsvOptions::default()),
-                ..Packing::default()
+            FileDecoding {
+                order: ColumnAlignment::for_permutation(
+                    &["a".into(), "b".into()],
+                    &["b".into(), "a".into()],
+                    &CsvOptions::default(),
+                ),
+                ..FileDecoding::default()
             },
-            Packing { compression: Some(Compression::Bzip2), encoding: Some("UTF-16LE".into()), ..Packing::default() },
+            FileDecoding {
+                compression: Some(TextCompression::Bzip2),
+                encoding: Some("UTF-16LE".into()),
+                ..FileDecoding::default()
+            },
         ];
-        for packing in all {
-            let text = packing.to_string();
+        for decoding in all {
+            let text = decoding.to_string();
             assert!(object_store::path::Path::parse(&text).is_ok(), "{text}");
-            assert_eq!(text.parse::<Packing>().unwrap(), packing);
+            assert_eq!(text.parse::<FileDecoding>().unwrap(), decoding);
         }
         for bad in ["", "gzip", "gzip+UTF-8", "tar+UTF-8+0", "gzip+UTF-8+x"] {
-            assert!(bad.parse::<Packing>().is_err(), "{bad}");
+            assert!(bad.parse::<FileDecoding>().is_err(), "{bad}");
         }
     }
 }

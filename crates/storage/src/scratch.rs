@@ -13,39 +13,39 @@ use std::path::{Path, PathBuf};
 use tracing::{debug, info, warn};
 
 /// The name of the file that stays locked while the directory is in use.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 /// The name of the owner file until it is locked, so that a directory that is still being created is not mistaken for a
 /// stale one.
-const UNLOCKED: &str = "owner.new";
+const UNLOCKED_OWNER_FILE: &str = "owner.new";
 
 /// The standard directory for large temporary files (see file-hierarchy(7)).
-const LARGER: &str = "/var/tmp";
+const LARGE_TEMP_DIR: &str = "/var/tmp";
 
 /// A temporary directory that is private to this process. It is removed when dropped or, after a crash, by the next
 /// process that uses the same prefix.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchDir {
     path: PathBuf,
     /// The locked owner file. It is `None` if the file system has no locks; the directory of a killed process is then
     /// never removed.
     _owner: Option<File>,
     /// A lock on the directory itself, which makes systemd-tmpfiles skip it (see tmpfiles.d(5)).
-    _kept: Option<File>,
+    _directory_lock: Option<File>,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Creates a directory in `parent`, or in the system's temporary directory, and removes stale ones with the same
     /// prefix.
     ///
     /// Each use needs its own prefix, and no prefix may be the beginning of another.
     pub fn new(parent: Option<&Path>, prefix: &str) -> io::Result<Self> {
-        let parent = parent.map_or_else(temporary, Path::to_owned);
+        let parent = parent.map_or_else(default_temp_dir, Path::to_owned);
         // Clean up first, which may free space on a full disk.
-        sweep(&parent, prefix);
+        remove_stale_dirs(&parent, prefix);
         let folder = tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(&parent)?;
-        let owner = own(folder.path())?;
-        let kept = File::open(folder.path()).ok().filter(|folder| folder.try_lock().is_ok());
-        Ok(Self { path: folder.keep(), _owner: owner, _kept: kept })
+        let owner = lock_owner_file(folder.path())?;
+        let directory_lock = File::open(folder.path()).ok().filter(|folder| folder.try_lock().is_ok());
+        Ok(Self { path: folder.keep(), _owner: owner, _directory_lock: directory_lock })
     }
 
     /// Returns the path of the directory.
@@ -54,9 +54,9 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        match remove(&self.path) {
+        match remove_scratch_dir(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 debug!(%error, folder = %self.path.display(), "failed to remove a scratch directory; the next process will remove it");
             }
@@ -67,28 +67,28 @@ impl Drop for Scratch {
 
 /// Returns `TMPDIR` if it is set. Otherwise prefers a directory on disk to a tmpfs, because scratch files often hold
 /// data that did not fit in memory.
-fn temporary() -> PathBuf {
+fn default_temp_dir() -> PathBuf {
     match std::env::var_os("TMPDIR") {
         Some(_) => std::env::temp_dir(),
-        None => on_disk(&std::env::temp_dir(), Path::new(LARGER)).to_owned(),
+        None => prefer_disk(&std::env::temp_dir(), Path::new(LARGE_TEMP_DIR)).to_owned(),
     }
 }
 
 /// Returns `default`, unless it is on a tmpfs and `fallback` is a writable directory that is not.
-fn on_disk<'p>(usual: &'p Path, other: &'p Path) -> &'p Path {
+fn prefer_disk<'p>(default: &'p Path, fallback: &'p Path) -> &'p Path {
     // `TMPFS_MAGIC` from statfs(2). It is a literal because its type differs between systems.
-    let in_memory = |folder: &Path| rustix::fs::statfs(folder).is_ok_and(|facts| facts.f_type == 0x0102_1994);
-    let better = in_memory(usual) && !in_memory(other) && rustix::fs::access(other, rustix::fs::Access::WRITE_OK).is_ok();
-    if better { other } else { usual }
+    let in_memory = |folder: &Path| rustix::fs::statfs(folder).is_ok_and(|stats| stats.f_type == 0x0102_1994);
+    let better = in_memory(default) && !in_memory(fallback) && rustix::fs::access(fallback, rustix::fs::Access::WRITE_OK).is_ok();
+    if better { fallback } else { default }
 }
 
 /// Creates and locks the owner file of a new directory. The file gets its final name only after it is locked.
-fn own(folder: &Path) -> io::Result<Option<File>> {
-    let unlocked = folder.join(UNLOCKED);
+fn lock_owner_file(folder: &Path) -> io::Result<Option<File>> {
+    let unlocked = folder.join(UNLOCKED_OWNER_FILE);
     let owner = File::create_new(&unlocked)?;
     match owner.try_lock() {
         Ok(()) => {
-            fs::rename(&unlocked, folder.join(OWNER))?;
+            fs::rename(&unlocked, folder.join(OWNER_FILE))?;
             Ok(Some(owner))
         }
         Err(error) => {
@@ -99,26 +99,28 @@ fn own(folder: &Path) -> io::Result<Option<File>> {
 }
 
 /// Removes the scratch directories of killed processes. Failures are not fatal.
-fn sweep(parent: &Path, prefix: &str) {
+fn remove_stale_dirs(parent: &Path, prefix: &str) {
     // If the parent is unusable, creating the new directory reports the error.
     let Ok(entries) = fs::read_dir(parent) else { return };
-    let alike = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix.as_bytes());
-    for folder in entries.flatten().filter(|entry| alike(&entry.file_name())).map(|entry| entry.path()) {
+    let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+    for folder in entries.flatten().filter(|entry| has_prefix(&entry.file_name())).map(|entry| entry.path()) {
         // The lock is held until the directory is gone, so that only one of several processes removes it.
-        let Some(_lock) = left(&folder) else { continue };
-        match remove(&folder) {
+        let Some(_lock) = lock_if_stale(&folder) else { continue };
+        match remove_scratch_dir(&folder) {
             Ok(()) => info!(folder = %folder.display(), "removed the stale scratch directory of a killed process"),
             // Another process finished removing it just before this one took the lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => warn!(%error, folder = %folder.display(), "failed to remove the stale scratch directory of a killed process"),
+            Err(error) => {
+                warn!(%error, folder = %folder.display(), "failed to remove the stale scratch directory of a killed process")
+            }
         }
     }
 }
 
 /// Locks and returns the owner file if the directory belongs to this user and its process has ended.
-fn left(folder: &Path) -> Option<File> {
-    let (facts, owner) = (fs::symlink_metadata(folder).ok()?, folder.join(OWNER));
-    if !facts.is_dir() || facts.uid() != rustix::process::geteuid().as_raw() {
+fn lock_if_stale(folder: &Path) -> Option<File> {
+    let (metadata, owner) = (fs::symlink_metadata(folder).ok()?, folder.join(OWNER_FILE));
+    if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
         return None;
     }
     // Opening anything but a regular file, such as a FIFO, may block forever.
@@ -136,10 +138,10 @@ fn left(folder: &Path) -> Option<File> {
 }
 
 /// Removes a directory, deleting the owner file last, so that an interrupted removal is finished by the next process.
-fn remove(folder: &Path) -> io::Result<()> {
+fn remove_scratch_dir(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        if entry.file_name() == OWNER {
+        if entry.file_name() == OWNER_FILE {
             continue;
         }
         match entry.file_type()?.is_dir() {
@@ -160,15 +162,15 @@ mod tests {
 
     /// systemd-tmpfiles skips a directory that it cannot lock (see tmpfiles.d(5)).
     #[test]
-    fn the_folder_itself_is_locked() {
+    fn directory_itself_is_locked() {
         let parent = tempfile::tempdir().unwrap();
-        let scratch = made(parent.path());
+        let scratch = create_scratch(parent.path());
         assert!(File::open(scratch.path()).unwrap().try_lock().is_err());
     }
 
     /// Creates a scratch directory with some content.
-    fn made(parent: &Path) -> Scratch {
-        let scratch = Scratch::new(Some(parent), PREFIX).unwrap();
+    fn create_scratch(parent: &Path) -> ScratchDir {
+        let scratch = ScratchDir::new(Some(parent), PREFIX).unwrap();
         fs::create_dir(scratch.path().join("below")).unwrap();
         fs::write(scratch.path().join("below/file"), "rows").unwrap();
         symlink("nowhere", scratch.path().join("link")).unwrap();
@@ -176,96 +178,96 @@ mod tests {
     }
 
     /// Creates a directory as a killed process leaves it: the lock is released, but the directory still exists.
-    fn killed(parent: &Path) -> PathBuf {
-        let mut scratch = made(parent);
+    fn create_stale(parent: &Path) -> PathBuf {
+        let mut scratch = create_scratch(parent);
         // Redirect the drop to a path that does not exist, so that it only releases the locks.
         let path = std::mem::replace(&mut scratch.path, parent.join("none"));
-        assert!(path.join(OWNER).exists());
+        assert!(path.join(OWNER_FILE).exists());
         path
     }
 
     #[test]
-    fn a_folder_is_private_and_goes_with_its_owner() {
+    fn directory_is_private_and_removed_on_drop() {
         let parent = tempfile::tempdir().unwrap();
-        let scratch = made(parent.path());
-        let facts = fs::metadata(scratch.path()).unwrap();
-        assert_eq!(facts.mode() & 0o777, 0o700);
+        let scratch = create_scratch(parent.path());
+        let metadata = fs::metadata(scratch.path()).unwrap();
+        assert_eq!(metadata.mode() & 0o777, 0o700);
         assert!(scratch.path().file_name().unwrap().to_str().unwrap().starts_with(PREFIX));
         drop(scratch);
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn what_a_killed_process_left_is_removed() {
+    fn stale_directories_are_removed() {
         let parent = tempfile::tempdir().unwrap();
-        let (first, second) = (killed(parent.path()), parent.path().join("sheaf-test-empty"));
+        let (first, second) = (create_stale(parent.path()), parent.path().join("sheaf-test-empty"));
         fs::create_dir(&second).unwrap();
-        fs::write(second.join(OWNER), "").unwrap();
-        let _scratch = made(parent.path());
+        fs::write(second.join(OWNER_FILE), "").unwrap();
+        let _scratch = create_scratch(parent.path());
         assert!(!first.exists() && !second.exists());
     }
 
     #[test]
-    fn a_folder_in_use_stays() {
+    fn directories_in_use_are_not_removed() {
         let parent = tempfile::tempdir().unwrap();
-        let (first, second) = (made(parent.path()), made(parent.path()));
+        let (first, second) = (create_scratch(parent.path()), create_scratch(parent.path()));
         for scratch in [&first, &second] {
             assert_eq!(fs::read_to_string(scratch.path().join("below/file")).unwrap(), "rows");
         }
     }
 
     #[test]
-    fn what_is_not_like_it_stays() {
+    fn unrelated_entries_are_not_removed() {
         let parent = tempfile::tempdir().unwrap();
         let elsewhere = tempfile::tempdir().unwrap();
-        let target = killed(elsewhere.path());
+        let target = create_stale(elsewhere.path());
         let at = |name: &str| parent.path().join(name);
         symlink(&target, at("sheaf-test-link")).unwrap();
         fs::write(at("sheaf-test-file"), "").unwrap();
         // Directories that are still being created, or that Sheaf did not create.
         fs::create_dir(at("sheaf-test-young")).unwrap();
-        fs::write(at("sheaf-test-young").join(UNLOCKED), "").unwrap();
-        fs::create_dir_all(at("sheaf-test-odd").join(OWNER)).unwrap();
+        fs::write(at("sheaf-test-young").join(UNLOCKED_OWNER_FILE), "").unwrap();
+        fs::create_dir_all(at("sheaf-test-odd").join(OWNER_FILE)).unwrap();
         // A different prefix.
         fs::create_dir(at("sheaf-other-1")).unwrap();
-        fs::write(at("sheaf-other-1").join(OWNER), "").unwrap();
-        drop(made(parent.path()));
+        fs::write(at("sheaf-other-1").join(OWNER_FILE), "").unwrap();
+        drop(create_scratch(parent.path()));
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 5);
         assert!(target.join("below/file").exists());
     }
 
     #[test]
-    fn several_may_sweep_at_once() {
+    fn concurrent_cleanups_are_safe() {
         let parent = tempfile::tempdir().unwrap();
-        let left: Vec<PathBuf> = (0..20).map(|_| killed(parent.path())).collect();
+        let stale: Vec<PathBuf> = (0..20).map(|_| create_stale(parent.path())).collect();
         let start = std::sync::Barrier::new(4);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
                     start.wait();
                     for _ in 0..10 {
-                        let scratch = made(parent.path());
+                        let scratch = create_scratch(parent.path());
                         assert!(scratch.path().join("below/file").exists());
                     }
                 });
             }
         });
-        assert!(left.iter().all(|folder| !folder.exists()));
+        assert!(stale.iter().all(|folder| !folder.exists()));
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_place_that_is_not_there_is_an_error() {
+    fn missing_parent_is_an_error() {
         let parent = tempfile::tempdir().unwrap();
-        assert!(Scratch::new(Some(&parent.path().join("none")), PREFIX).is_err());
+        assert!(ScratchDir::new(Some(&parent.path().join("none")), PREFIX).is_err());
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_disk_goes_before_memory() {
-        let (memory, disk) = (Path::new("/dev/shm"), Path::new(LARGER));
-        assert_eq!(on_disk(memory, disk), disk);
-        assert_eq!(on_disk(disk, memory), disk);
-        assert_eq!(on_disk(memory, &disk.join("sheaf-test-none")), memory);
+    fn disk_is_preferred_to_tmpfs() {
+        let (memory, disk) = (Path::new("/dev/shm"), Path::new(LARGE_TEMP_DIR));
+        assert_eq!(prefer_disk(memory, disk), disk);
+        assert_eq!(prefer_disk(disk, memory), disk);
+        assert_eq!(prefer_disk(memory, &disk.join("sheaf-test-none")), memory);
     }
 }

@@ -4,13 +4,13 @@
 //! applies to jobs and to SQL alike.
 
 mod azure;
-mod dated;
+mod backends;
 mod federation;
 mod gcs;
-mod kinds;
+mod idle_timeout;
 mod location;
 pub mod metadata_cache;
-mod patience;
+mod modified_times;
 mod profile;
 mod s3;
 pub mod schema_workers;
@@ -36,23 +36,23 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use url::Position;
 
 use self::schema_workers::SchemaWorkers;
-use crate::confine::{self, Confined};
 use crate::error::DataError;
-pub use dated::Dated;
-pub use kinds::Access;
-pub use location::{is_remote, locate, root};
+use crate::sandbox::{self, SandboxedStore};
+pub use backends::StoreSettings;
+pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, MetadataCache};
+pub use modified_times::ObjectEntry;
 
 /// The part size of a multipart upload.
-const PIECE: usize = 8 << 20;
+const UPLOAD_PART_BYTES: usize = 8 << 20;
 /// The number of parts of one upload that are in flight at the same time.
-const PIECES: usize = 4;
+const MAX_CONCURRENT_PARTS: usize = 4;
 
 /// The initial backoff after a conditional write conflicts with another writer. It doubles until it exceeds
 /// [`MAX_CONFLICT_BACKOFF`].
-const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 /// The backoff beyond which a conflicting write is no longer retried.
-const LONGEST_CONFLICT: Duration = Duration::from_secs(3);
+const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The size of the cache of encoded Parquet footers: about 5,000 files of 30 columns and one row group.
 const FOOTER_CACHE_BYTES: usize = 32 << 20;
@@ -65,7 +65,7 @@ pub struct FolderListing {
     /// The canonical locations of the files, in byte order.
     pub files: Vec<String>,
     /// Symlinks that point outside the allowed directories, each with whether it points to a directory.
-    pub leaving: Vec<(String, bool)>,
+    pub escaping_links: Vec<(String, bool)>,
     /// The metadata of the files by location. It is empty for a local directory.
     pub objects: HashMap<String, ObjectMeta>,
 }
@@ -77,7 +77,7 @@ pub struct StoreOptions {
     /// The allowed local directories. Symlinks that point outside them are rejected.
     pub local_roots: Vec<PathBuf>,
     /// The allowed object store prefixes, with their connection settings.
-    pub remotes: Vec<Remote>,
+    pub remotes: Vec<RemoteStoreConfig>,
     /// Instructions for allowing more locations, which are added to the error for a rejected one. It may be empty.
     pub remedy: String,
 }
@@ -85,20 +85,20 @@ pub struct StoreOptions {
 /// An object store prefix, such as `s3://bucket/path`, and its connection settings. The serialized form contains
 /// secrets, so a file that holds it must be private.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remote {
+pub struct RemoteStoreConfig {
     /// `SCHEME://BUCKET` or `SCHEME://BUCKET/PATH`.
     pub prefix: String,
     /// The connection settings and credentials. If they are empty, access is anonymous.
     #[serde(flatten)]
-    pub access: Access,
+    pub access: StoreSettings,
 }
 
-impl Remote {
+impl RemoteStoreConfig {
     /// Returns the configuration of a prefix whose credentials come from the environment, as for the cloud provider's
     /// own tools. Web servers are accessed anonymously.
-    pub fn of_environment(prefix: &str) -> Self {
-        let is_web = location::parse(prefix).is_ok_and(|remote| remote.kind.is_web);
-        let access = if is_web { Access::default() } else { Access::of_environment() };
+    pub fn from_environment(prefix: &str) -> Self {
+        let is_web = location::parse(prefix).is_ok_and(|remote| remote.backend.is_web);
+        let access = if is_web { StoreSettings::default() } else { StoreSettings::from_environment() };
         Self { prefix: prefix.to_owned(), access }
     }
 
@@ -109,73 +109,76 @@ impl Remote {
     }
 
     /// Returns whether the prefix `other` is in the same bucket.
-    pub fn is_beside(&self, other: &str) -> bool {
-        root(&self.prefix).is_some_and(|own| root(other) == Some(own))
+    pub fn is_in_same_bucket(&self, other: &str) -> bool {
+        bucket_root(&self.prefix).is_some_and(|own| bucket_root(other) == Some(own))
     }
 }
 
 /// The object stores that a process may access. It is cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Stores {
-    inner: Arc<Inner>,
+pub struct StoreRegistry {
+    inner: Arc<RegistryState>,
     /// The number of bytes of pinned input that were read through this handle and its clones.
-    read: Arc<AtomicU64>,
+    bytes_read: Arc<AtomicU64>,
     /// The workers that read large inputs for schema inference. Only a coordinator has them.
     schema_workers: Option<Arc<dyn SchemaWorkers>>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct RegistryState {
     roots: Vec<PathBuf>,
     remedy: String,
     local: Arc<dyn ObjectStore>,
     /// The remote stores, keyed by canonical `SCHEME://BUCKET`.
-    remotes: BTreeMap<String, Bucket>,
+    remotes: BTreeMap<String, RemoteBucket>,
     footers: Arc<MetadataCache<EncodedFooter>>,
     summaries: MetadataCache<dyn Any + Send + Sync>,
 }
 
 #[derive(Debug)]
-struct Bucket {
+struct RemoteBucket {
     store: Arc<dyn ObjectStore>,
     prefixes: Vec<Path>,
 }
 
-impl Stores {
+impl StoreRegistry {
     /// Opens the stores. Local roots must exist, and all prefixes of one bucket must have the same settings.
     pub fn new(options: StoreOptions) -> Result<Self, DataError> {
         let roots = options.local_roots.iter().map(|root| canonical_root(root)).collect::<Result<Vec<_>, _>>()?;
-        let mut grouped: BTreeMap<String, (location::Remote, Remote, Vec<Path>)> = BTreeMap::new();
+        let mut grouped: BTreeMap<String, (location::RemoteLocation, RemoteStoreConfig, Vec<Path>)> = BTreeMap::new();
         for entry in options.remotes {
-            let found = location::parse(&entry.prefix).map_err(|reason| option_error(&entry.prefix, &reason))?;
-            let (root, path) = (found.root.clone(), found.path.clone());
-            let group = grouped.entry(root).or_insert_with(|| (found, entry.clone(), Vec::new()));
+            let parsed = location::parse(&entry.prefix).map_err(|reason| option_error(&entry.prefix, &reason))?;
+            let (root, path) = (parsed.root.clone(), parsed.path.clone());
+            let group = grouped.entry(root).or_insert_with(|| (parsed, entry.clone(), Vec::new()));
             if group.1.access != entry.access {
-                return Err(option_error(&entry.prefix, "another prefix of this bucket has different settings; all prefixes of a bucket must use the same ones"));
+                return Err(option_error(
+                    &entry.prefix,
+                    "another prefix of this bucket has different settings; all prefixes of a bucket must use the same ones",
+                ));
             }
             group.2.push(path);
         }
         let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let mut remotes = BTreeMap::new();
-        for (root, (found, entry, prefixes)) in grouped {
-            let place = root.split_once("://").map_or(root.as_str(), |(_, place)| place);
-            let opened = (found.kind.open)(place, &entry.access, &environment);
+        for (root, (parsed, entry, prefixes)) in grouped {
+            let bucket = root.split_once("://").map_or(root.as_str(), |(_, bucket)| bucket);
+            let opened = (parsed.backend.open)(bucket, &entry.access, &environment);
             let opened = opened.map_err(|reason| option_error(&entry.prefix, &reason))?;
-            let store: Arc<dyn ObjectStore> = Arc::new(Confined::bucket(opened, prefixes.clone()));
-            remotes.insert(root, Bucket { store, prefixes });
+            let store: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::bucket(opened, prefixes.clone()));
+            remotes.insert(root, RemoteBucket { store, prefixes });
         }
-        let local: Arc<dyn ObjectStore> = Arc::new(Confined::local(roots.clone()));
+        let local: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::local(roots.clone()));
         let (footers, summaries) = (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), MetadataCache::new(SUMMARY_CACHE_BYTES));
         Ok(Self {
-            inner: Arc::new(Inner { roots, remedy: options.remedy, local, remotes, footers, summaries }),
-            read: Arc::default(),
+            inner: Arc::new(RegistryState { roots, remedy: options.remedy, local, remotes, footers, summaries }),
+            bytes_read: Arc::default(),
             schema_workers: None,
         })
     }
 
     /// Returns a handle to the same stores with its own counter of bytes read.
-    pub fn metered(&self) -> Self {
-        Self { read: Arc::default(), ..self.clone() }
+    pub fn with_new_meter(&self) -> Self {
+        Self { bytes_read: Arc::default(), ..self.clone() }
     }
 
     /// Returns these stores with workers that infer the schemas of large tables.
@@ -192,12 +195,12 @@ impl Stores {
     /// Returns the number of bytes of pinned input that were read through this handle and its clones, and resets the
     /// counter.
     pub fn take_bytes_read(&self) -> u64 {
-        self.read.swap(0, Ordering::Relaxed)
+        self.bytes_read.swap(0, Ordering::Relaxed)
     }
 
     /// Returns the counter of bytes of pinned input that were read.
     pub fn meter(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.read)
+        Arc::clone(&self.bytes_read)
     }
 
     /// Returns the cache of the footers of remote Parquet files.
@@ -218,24 +221,24 @@ impl Stores {
     /// rejected.
     pub fn resolve(&self, location: &str) -> Result<(Arc<dyn ObjectStore>, Path), DataError> {
         if is_remote(location) {
-            plain_text(location)?;
+            reject_unsafe_characters(location)?;
             return self.resolve_remote(location);
         }
-        let real = self.folder(location)?;
+        let real = self.resolve_local_path(location)?;
         let path = Path::from_absolute_path(&real).map_err(|e| DataError::denied(location, e.to_string()))?;
         Ok((Arc::clone(&self.inner.local), path))
     }
 
     /// Resolves a location to a canonical local path inside the allowed directories. The path does not have to exist.
     /// An object store URL is an error.
-    pub fn folder(&self, location: &str) -> Result<PathBuf, DataError> {
-        plain_text(location)?;
+    pub fn resolve_local_path(&self, location: &str) -> Result<PathBuf, DataError> {
+        reject_unsafe_characters(location)?;
         match location.split_once("://") {
-            None => self.confined(location, FsPath::new(location)),
+            None => self.check_local_path(location, FsPath::new(location)),
             Some(("file", rest)) => {
                 let path = Path::from_url_path(rest).map_err(|e| DataError::denied(location, e.to_string()))?;
                 match rest.starts_with('/') {
-                    true => self.confined(location, &FsPath::new("/").join(path.as_ref())),
+                    true => self.check_local_path(location, &FsPath::new("/").join(path.as_ref())),
                     false => Err(DataError::denied(location, "a file URL must not include a host")),
                 }
             }
@@ -243,14 +246,14 @@ impl Stores {
         }
     }
 
-    fn confined(&self, location: &str, path: &FsPath) -> Result<PathBuf, DataError> {
+    fn check_local_path(&self, location: &str, path: &FsPath) -> Result<PathBuf, DataError> {
         if !path.is_absolute() {
             return Err(DataError::denied(location, "not an absolute path or URL"));
         }
         if path.components().any(|c| matches!(c, Component::ParentDir)) {
             return Err(DataError::denied(location, "`..` is not allowed"));
         }
-        confine::within(&self.inner.roots, path)
+        sandbox::resolve_within(&self.inner.roots, path)
             .ok_or_else(|| DataError::not_allowed(location, "outside the allowed folders", &self.inner.remedy))
     }
 
@@ -267,8 +270,8 @@ impl Stores {
     }
 
     /// Rejects locations that are always read-only, which are those on web servers.
-    pub fn check_written(&self, location: &str) -> Result<(), DataError> {
-        match is_remote(location) && location::parse(location).is_ok_and(|remote| remote.kind.is_web) {
+    pub fn check_writable(&self, location: &str) -> Result<(), DataError> {
+        match is_remote(location) && location::parse(location).is_ok_and(|remote| remote.backend.is_web) {
             true => Err(DataError::denied(location, "HTTP and HTTPS locations are read-only")),
             false => Ok(()),
         }
@@ -283,7 +286,7 @@ impl Stores {
     /// object.
     pub fn canonical(&self, location: &str) -> Result<String, DataError> {
         let (_, path) = self.resolve(location)?;
-        Ok(locate(location, &path))
+        Ok(canonical_location(location, &path))
     }
 
     /// The store of a scheme and host, for engines that ask by URL; it stays confined.
@@ -326,7 +329,7 @@ impl Stores {
     /// Atomically creates an object unless it exists, and returns whether it was created.
     pub async fn put_if_absent(&self, location: &str, bytes: Bytes) -> Result<bool, DataError> {
         let (store, path) = self.resolve(location)?;
-        let mut pause = CONFLICT_PAUSE;
+        let mut backoff = INITIAL_CONFLICT_BACKOFF;
         loop {
             match store.put_opts(&path, bytes.clone().into(), PutMode::Create.into()).await {
                 Ok(_) => return Ok(true),
@@ -335,21 +338,22 @@ impl Stores {
             }
             // A store also reports a conflict while another write is in progress, and that write may still fail. Retry
             // until the object exists.
-            if !is_remote(location) || pause > LONGEST_CONFLICT || self.size(location).await?.is_some() {
+            if !is_remote(location) || backoff > MAX_CONFLICT_BACKOFF || self.size(location).await?.is_some() {
                 return Ok(false);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff).await;
+            backoff *= 2;
         }
     }
 
     /// Checks that the store of `folder` supports conditional writes, which publishing a model and other commits rely
     /// on. It leaves a small probe object there.
-    pub async fn check_conditions(&self, folder: &str) -> Result<(), DataError> {
+    pub async fn check_conditional_writes(&self, folder: &str) -> Result<(), DataError> {
         let probe = format!("{}/created-once", folder.trim_end_matches('/'));
         let text = Bytes::from_static(b"Whoever creates this object again is refused.\n");
         if is_remote(folder) && self.put_if_absent(&probe, text.clone()).await? && self.put_if_absent(&probe, text).await? {
-            let message = "this object store does not support conditional writes (it ignores If-None-Match), so two jobs could publish the same model version; use a store that supports them, or upgrade its server";
+            let message = "this object store does not support conditional writes (it ignores If-None-Match), so two jobs could \
+                 publish the same model version; use a store that supports them, or upgrade its server";
             return Err(option_error(folder, message));
         }
         Ok(())
@@ -368,44 +372,45 @@ impl Stores {
     /// Uploads a local file as an object, replacing any existing one.
     pub async fn put_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let from = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
-        self.put_pieces(location, from).await
+        self.upload_multipart(location, from).await
     }
 
     /// Writes a content-addressed object unless it exists. A large remote object uses a multipart upload, whose parts
     /// are retried individually.
-    pub async fn put_content(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
-        if !is_remote(location) || bytes.len() <= PIECE {
+    pub async fn put_content_addressed(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
+        if !is_remote(location) || bytes.len() <= UPLOAD_PART_BYTES {
             self.put_if_absent(location, bytes).await?;
         } else if self.size(location).await?.is_none() {
-            self.put_pieces(location, std::io::Cursor::new(bytes)).await?;
+            self.upload_multipart(location, std::io::Cursor::new(bytes)).await?;
         }
         Ok(())
     }
 
-    async fn put_pieces(&self, location: &str, mut from: impl AsyncRead + Unpin) -> Result<(), DataError> {
+    async fn upload_multipart(&self, location: &str, mut from: impl AsyncRead + Unpin) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         let failed = |e| DataError::store("write", location, e);
-        let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(&path).await.map_err(failed)?, PIECE);
+        let mut upload =
+            WriteMultipart::new_with_chunk_size(store.put_multipart(&path).await.map_err(failed)?, UPLOAD_PART_BYTES);
         let sent: Result<(), DataError> = async {
-            let mut piece = BytesMut::with_capacity(PIECE);
+            let mut buffer = BytesMut::with_capacity(UPLOAD_PART_BYTES);
             loop {
-                piece.reserve(PIECE);
-                let read = from.read_buf(&mut piece).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
+                buffer.reserve(UPLOAD_PART_BYTES);
+                let read = from.read_buf(&mut buffer).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
                 if read == 0 {
                     return upload.wait_for_capacity(0).await.map_err(failed);
                 }
-                upload.wait_for_capacity(PIECES).await.map_err(failed)?;
-                upload.put(piece.split().freeze());
+                upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await.map_err(failed)?;
+                upload.put(buffer.split().freeze());
             }
         }
         .await;
         if let Err(error) = sent {
             // Abort the upload, because its parts would stay in the object store, invisible but billed. A local staging
             // file is removed with its directory.
-            if let Err(left) = upload.abort().await
+            if let Err(abort_error) = upload.abort().await
                 && is_remote(location)
             {
-                tracing::warn!(location, error = %left, "failed to abort a multipart upload; its parts remain in the object store");
+                tracing::warn!(location, error = %abort_error, "failed to abort a multipart upload; its parts remain in the object store");
             }
             return Err(error);
         }
@@ -416,7 +421,7 @@ impl Stores {
     /// Copies an object within its store, replacing any existing one.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), DataError> {
         let ((store, source), (_, target)) = (self.resolve(from)?, self.resolve(to)?);
-        if root(from) != root(to) {
+        if bucket_root(from) != bucket_root(to) {
             return Err(DataError::internal(to, format!("cannot copy from {from}, which is in a different object store")));
         }
         let options = CopyOptions { mode: CopyMode::Overwrite, ..CopyOptions::default() };
@@ -427,17 +432,17 @@ impl Stores {
     pub async fn get_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         let failed = |e| DataError::store("read", location, e);
-        let spilled = |source| DataError::Spill { action: "write rows", source };
+        let local_error = |source| DataError::Spill { action: "write rows", source };
         let folder = file.parent().unwrap_or(FsPath::new("/"));
-        tokio::fs::create_dir_all(folder).await.map_err(spilled)?;
-        let mut pieces = store.get(&path).await.map_err(failed)?.into_stream();
+        tokio::fs::create_dir_all(folder).await.map_err(local_error)?;
+        let mut chunks = store.get(&path).await.map_err(failed)?.into_stream();
         let part = file.with_extension("part");
-        let mut out = tokio::fs::File::create(&part).await.map_err(spilled)?;
-        while let Some(piece) = pieces.try_next().await.map_err(failed)? {
-            out.write_all(&piece).await.map_err(spilled)?;
+        let mut out = tokio::fs::File::create(&part).await.map_err(local_error)?;
+        while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
+            out.write_all(&chunk).await.map_err(local_error)?;
         }
-        out.flush().await.map_err(spilled)?;
-        tokio::fs::rename(&part, file).await.map_err(spilled)
+        out.flush().await.map_err(local_error)?;
+        tokio::fs::rename(&part, file).await.map_err(local_error)
     }
 
     /// Returns the canonical locations of all objects under a directory, in byte order. A missing directory is empty.
@@ -449,14 +454,14 @@ impl Stores {
     async fn list_objects(&self, folder: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
         let (store, path) = self.resolve(folder)?;
         let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", folder, e))?;
-        let mut found: Vec<_> = metas.into_iter().map(|meta| (locate(folder, &meta.location), meta)).collect();
+        let mut found: Vec<_> = metas.into_iter().map(|meta| (canonical_location(folder, &meta.location), meta)).collect();
         found.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
         // Hadoop writes an empty object as a directory marker.
-        let is_folder = |at: usize| {
-            let (name, meta) = &found[at];
+        let is_folder = |index: usize| {
+            let (name, meta) = &found[index];
             let below = format!("{name}/");
             meta.size == 0
-                && (found[at + 1..]
+                && (found[index + 1..]
                     .iter()
                     .take_while(|(other, _)| other.starts_with(name.as_str()))
                     .any(|(other, _)| other.starts_with(&below))
@@ -468,9 +473,9 @@ impl Stores {
             // The key of a marker ends with a slash, which the listing strips, so a HEAD request for the listed name
             // finds nothing. Files such as `_SUCCESS` are also empty, but occur in every directory and are not worth a
             // request.
-            let may_be =
+            let may_be_marker =
                 !is_folder && meta.size == 0 && is_remote(&name) && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
-            let is_marker = is_folder || may_be && self.size(&name).await?.is_none();
+            let is_marker = is_folder || may_be_marker && self.size(&name).await?.is_none();
             files.extend((!is_marker).then_some((name, meta)));
         }
         Ok(files)
@@ -478,26 +483,26 @@ impl Stores {
 
     /// Lists the files of a table's directory. The caller decides whether symlinks that point outside the allowed
     /// directories matter.
-    pub async fn list_with_leaving(&self, folder: &str) -> Result<FolderListing, DataError> {
-        let Some(walked) = self.walk(folder).await? else {
+    pub async fn list_table_files(&self, folder: &str) -> Result<FolderListing, DataError> {
+        let Some(walked) = self.walk_local(folder).await? else {
             let objects = self.list_objects(folder).await?;
             let files = objects.iter().map(|(location, _)| location.clone()).collect();
-            return Ok(FolderListing { files, leaving: Vec::new(), objects: objects.into_iter().collect() });
+            return Ok(FolderListing { files, escaping_links: Vec::new(), objects: objects.into_iter().collect() });
         };
-        let mut files: Vec<_> = walked.files.iter().map(|file| locate(folder, file)).collect();
+        let mut files: Vec<_> = walked.files.iter().map(|file| canonical_location(folder, file)).collect();
         files.sort();
-        let leaving = walked.leaving.iter().map(|(link, is_folder)| (locate(folder, link), *is_folder));
-        Ok(FolderListing { files, leaving: leaving.collect(), objects: HashMap::new() })
+        let escaping_links = walked.escaping_links.iter().map(|(link, is_folder)| (canonical_location(folder, link), *is_folder));
+        Ok(FolderListing { files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
     }
 
     /// Lists a local directory recursively. Returns `None` for a remote location.
-    async fn walk(&self, folder: &str) -> Result<Option<confine::Walked>, DataError> {
+    async fn walk_local(&self, folder: &str) -> Result<Option<sandbox::DirectoryListing>, DataError> {
         let (_, path) = self.resolve(folder)?;
         if is_remote(folder) {
             return Ok(None);
         }
         let roots = self.inner.roots.clone();
-        let walk = tokio::task::spawn_blocking(move || confine::walk(&roots, &path)).await;
+        let walk = tokio::task::spawn_blocking(move || sandbox::walk_directory(&roots, &path)).await;
         let walked = walk.map_err(|e| DataError::internal("listing", e))?;
         walked.map(Some).map_err(|e| DataError::store("list", folder, e))
     }
@@ -514,7 +519,7 @@ impl Stores {
     /// Deletes all objects under a directory, and the staging files of interrupted writes. Returns the number of
     /// objects. There must be no concurrent writers.
     pub async fn delete_folder(&self, folder: &str) -> Result<usize, DataError> {
-        for file in self.walk(folder).await?.into_iter().flat_map(|walked| walked.unfinished) {
+        for file in self.walk_local(folder).await?.into_iter().flat_map(|walked| walked.staging_files) {
             match tokio::fs::remove_file(&file).await {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     let source = object_store::Error::Generic { store: "LocalFileSystem", source: Box::new(e) };
@@ -532,7 +537,7 @@ impl Stores {
 }
 
 /// Rejects control characters and percent-escapes that could make a location resolve to a different one.
-fn plain_text(location: &str) -> Result<(), DataError> {
+fn reject_unsafe_characters(location: &str) -> Result<(), DataError> {
     if location.chars().any(char::is_control) {
         return Err(DataError::denied(location.escape_default().to_string(), "control characters are not allowed"));
     }
@@ -540,9 +545,9 @@ fn plain_text(location: &str) -> Result<(), DataError> {
     // cannot cause path traversal.
     let lower = location.to_ascii_lowercase();
     let resolved = lower.replace("%2f", "/").replace("%5c", "/");
-    let leads_up =
+    let is_traversal =
         resolved != lower && (lower.starts_with("file://") || resolved.split('/').any(|name| matches!(name, "." | "..")));
-    match leads_up || ["%2e", "%00"].iter().any(|escape| lower.contains(escape)) {
+    match is_traversal || ["%2e", "%00"].iter().any(|escape| lower.contains(escape)) {
         true => Err(DataError::denied(location, "percent-encoded path separators and dots are not allowed")),
         false => Ok(()),
     }

@@ -1,4 +1,4 @@
-"""A mock of three clouds' metadata services on loopback, for tests/tests/new_host.rs.
+"""A mock of three clouds' metadata services on loopback, for tests/tests/cloud_deployment.rs.
 
 `metadata.py PORT FOLDER`: fails until FOLDER/calm is there, and gives notice once FOLDER/notice is.
 """

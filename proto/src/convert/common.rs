@@ -1,72 +1,72 @@
 //! Conversions for `common.proto`.
 
-use sheaf_cluster::coverage::Block;
-use sheaf_cluster::id::{Generation, JobId, Stage, Term, Token};
+use sheaf_cluster::coverage::ShardBlock;
+use sheaf_cluster::id::{FencingToken, Generation, JobId, StageId, Term};
 
 use crate::v1;
 
 /// A protobuf message lacks a required field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the message lacks the required field `{0}`")]
-pub struct Missing(pub &'static str);
+pub struct MissingFieldError(pub &'static str);
 
-impl From<Missing> for tonic::Status {
-    fn from(missing: Missing) -> Self {
+impl From<MissingFieldError> for tonic::Status {
+    fn from(missing: MissingFieldError) -> Self {
         tonic::Status::invalid_argument(missing.to_string())
     }
 }
 
-impl From<&Stage> for v1::Stage {
-    fn from(stage: &Stage) -> Self {
+impl From<&StageId> for v1::Stage {
+    fn from(stage: &StageId) -> Self {
         v1::Stage { job: stage.job.0.clone(), number: stage.number }
     }
 }
 
-impl TryFrom<Option<v1::Stage>> for StageOf {
-    type Error = Missing;
+impl TryFrom<Option<v1::Stage>> for DecodedStage {
+    type Error = MissingFieldError;
 
-    fn try_from(stage: Option<v1::Stage>) -> Result<Self, Missing> {
-        let stage = stage.ok_or(Missing("stage"))?;
-        Ok(StageOf(Stage { job: JobId(stage.job), number: stage.number }))
+    fn try_from(stage: Option<v1::Stage>) -> Result<Self, MissingFieldError> {
+        let stage = stage.ok_or(MissingFieldError("stage"))?;
+        Ok(DecodedStage(StageId { job: JobId(stage.job), number: stage.number }))
     }
 }
 
 /// A stage decoded from an optional protobuf field. The orphan rule requires this wrapper, because neither `Option` nor
 /// the domain type is defined in this crate.
-pub struct StageOf(pub Stage);
+pub struct DecodedStage(pub StageId);
 
 /// A fencing token decoded from an optional protobuf field.
-pub struct TokenOf(pub Token);
+pub struct DecodedToken(pub FencingToken);
 
 /// A reduction tree block decoded from an optional protobuf field.
-pub struct BlockOf(pub Block);
+pub struct DecodedBlock(pub ShardBlock);
 
-impl From<Token> for v1::Token {
-    fn from(token: Token) -> Self {
+impl From<FencingToken> for v1::Token {
+    fn from(token: FencingToken) -> Self {
         v1::Token { term: token.term.0, generation: token.generation.0 }
     }
 }
 
-impl TryFrom<Option<v1::Token>> for TokenOf {
-    type Error = Missing;
+impl TryFrom<Option<v1::Token>> for DecodedToken {
+    type Error = MissingFieldError;
 
-    fn try_from(token: Option<v1::Token>) -> Result<Self, Missing> {
-        let token = token.ok_or(Missing("token"))?;
-        Ok(TokenOf(Token { term: Term(token.term), generation: Generation(token.generation) }))
+    fn try_from(token: Option<v1::Token>) -> Result<Self, MissingFieldError> {
+        let token = token.ok_or(MissingFieldError("token"))?;
+        Ok(DecodedToken(FencingToken { term: Term(token.term), generation: Generation(token.generation) }))
     }
 }
 
-impl From<Block> for v1::Block {
-    fn from(block: Block) -> Self {
+impl From<ShardBlock> for v1::Block {
+    fn from(block: ShardBlock) -> Self {
         v1::Block { level: block.level, index: block.index }
     }
 }
 
-impl TryFrom<Option<v1::Block>> for BlockOf {
-    type Error = Missing;
+impl TryFrom<Option<v1::Block>> for DecodedBlock {
+    type Error = MissingFieldError;
 
-    fn try_from(block: Option<v1::Block>) -> Result<Self, Missing> {
-        let block = block.ok_or(Missing("block"))?;
-        Ok(BlockOf(Block { level: block.level, index: block.index }))
+    fn try_from(block: Option<v1::Block>) -> Result<Self, MissingFieldError> {
+        let block = block.ok_or(MissingFieldError("block"))?;
+        Ok(DecodedBlock(ShardBlock { level: block.level, index: block.index }))
     }
 }

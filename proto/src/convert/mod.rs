@@ -2,4 +2,4 @@
 
 mod common;
 
-pub use common::{BlockOf, Missing, StageOf, TokenOf};
+pub use common::{DecodedBlock, DecodedStage, DecodedToken, MissingFieldError};

@@ -6,62 +6,64 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use sheaf_tests::matrix::{Case, Figures, coordinator, exchange, network, prepare, requests, storage, workers};
+use sheaf_tests::matrix::{
+    ScenarioConfig, ScenarioMeasurements, coordinator, exchange, network, prepare, requests, storage, workers,
+};
 
 /// The name, description and function of a scenario.
-type Row = (&'static str, &'static str, fn(&Case) -> Figures);
+type Scenario = (&'static str, &'static str, fn(&ScenarioConfig) -> ScenarioMeasurements);
 
 /// All scenarios. A name must not clash with a `sheaf` subcommand, because this binary runs itself as `sheaf jobs` and
 /// so on.
-const ROWS: &[Row] = &[
-    ("row1", "kill -9 one of four workers at random every 2 s and restart it after 1 s (--minutes)", workers::killed),
+const SCENARIOS: &[Scenario] = &[
+    ("row1", "kill -9 one of four workers at random every 2 s and restart it after 1 s (--minutes)", workers::random_kills),
     ("row3", "kill -9 the coordinator in every phase", coordinator::killed_in_every_phase),
-    ("row4", "all workers die and none is restarted", workers::none_left),
-    ("row5", "SIGSTOP a worker for 30 s, then SIGCONT", workers::stopped),
-    ("row8", "a worker's connection is cut, then partitioned in one direction", network::cut_and_silent),
-    ("row9", "25 to 75 ms of latency with 5% and 20% packet loss", network::slow_and_lossy),
-    ("row10", "SIGTERM a worker", workers::asked_to_leave),
-    ("row12", "the disk of a worker's spill directory is full", storage::spill_without_room),
-    ("row13", "the disk of the coordinator's Raft log is full", coordinator::log_without_room),
-    ("row15", "crashes around the upload of a checkpoint", coordinator::around_a_checkpoint),
+    ("row4", "all workers die and none is restarted", workers::all_workers_lost),
+    ("row5", "SIGSTOP a worker for 30 s, then SIGCONT", workers::suspended_worker),
+    ("row8", "a worker's connection is cut, then partitioned in one direction", network::disconnect_and_one_way_partition),
+    ("row9", "25 to 75 ms of latency with 5% and 20% packet loss", network::latency_and_packet_loss),
+    ("row10", "SIGTERM a worker", workers::graceful_drain),
+    ("row12", "the disk of a worker's spill directory is full", storage::spill_disk_full),
+    ("row13", "the disk of the coordinator's Raft log is full", coordinator::log_disk_full),
+    ("row15", "crashes around the upload of a checkpoint", coordinator::crash_during_checkpoint),
     ("row17", "a straggler at a tenth of its speed", workers::straggler),
     ("row18", "the same job is submitted 1,000 times", requests::repeated_submit),
-    ("row19", "a poison shard that crashes its workers", storage::poison),
-    ("growth", "a worker joins during training", workers::joiner),
+    ("row19", "a poison shard that crashes its workers", storage::poison_shard),
+    ("growth", "a worker joins during training", workers::worker_joins_during_training),
     ("owner", "kill -9 the owner of a partition in mid-step", exchange::owner_killed),
     ("unreachable", "a worker that the other workers cannot reach", exchange::peer_unreachable),
     ("many", "six jobs in two namespaces", requests::many_jobs),
-    ("exchange", "kill -9 a worker before and after it has written shuffle data", prepare::killed_around_exchange),
+    ("exchange", "kill -9 a worker before and after it has written shuffle data", prepare::killed_around_shuffle),
     ("prepare-coordinator", "kill -9 the coordinator during the prepare phase", prepare::coordinator_killed_in_prepare),
     ("prepare-kills", "kill -9 a worker every 10 s during the prepare phase", prepare::killed_while_preparing),
-    ("cancel", "a query that would run for hours is canceled", prepare::cancelled),
+    ("cancel", "a query that would run for hours is canceled", prepare::query_cancellation),
     ("larger", "a join four times larger than the memory of the workers, limited by cgroups", prepare::larger_than_memory),
-    ("numbers", "a standalone cluster with 1, 2, 3 and 5 workers", workers::any_number),
+    ("numbers", "a standalone cluster with 1, 2, 3 and 5 workers", workers::any_worker_count),
 ];
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let first = arguments.first().map_or("", String::as_str);
     match first {
-        "" | "rows" => list(),
-        "all" => ROWS.iter().for_each(|row| run(row, minutes(&arguments))),
-        _ => match ROWS.iter().find(|(name, _, _)| *name == first) {
-            Some(row) => run(row, minutes(&arguments)),
+        "" | "rows" => list_scenarios(),
+        "all" => SCENARIOS.iter().for_each(|row| run_scenario(row, parse_minutes(&arguments))),
+        _ => match SCENARIOS.iter().find(|(name, _, _)| *name == first) {
+            Some(row) => run_scenario(row, parse_minutes(&arguments)),
             None => return sheaf_client::main(),
         },
     }
     ExitCode::SUCCESS
 }
 
-fn list() {
+fn list_scenarios() {
     println!("usage: faults ROW|all [--minutes N] [--short]\n");
-    for (name, what, _) in ROWS {
-        println!("  {name:8} {what}");
+    for (name, description, _) in SCENARIOS {
+        println!("  {name:8} {description}");
     }
 }
 
 /// Returns the minimum duration, in minutes, of the scenarios that repeat. Returns `None` for the short form.
-fn minutes(arguments: &[String]) -> Option<f64> {
+fn parse_minutes(arguments: &[String]) -> Option<f64> {
     if arguments.iter().any(|argument| argument == "--short") {
         return None;
     }
@@ -70,13 +72,13 @@ fn minutes(arguments: &[String]) -> Option<f64> {
     Some(given.unwrap_or(10.0))
 }
 
-fn run((name, what, row): &Row, minutes: Option<f64>) {
-    println!("{name}: {what}");
+fn run_scenario((name, description, row): &Scenario, minutes: Option<f64>) {
+    println!("{name}: {description}");
     let program = std::env::current_exe().expect("the path of the current executable should be available");
-    let case = Case { program, long: minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)) };
+    let case = ScenarioConfig { program, long: minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)) };
     let began = Instant::now();
-    for figure in row(&case) {
-        println!("  {figure}");
+    for measurement in row(&case) {
+        println!("  {measurement}");
     }
     println!("  passed in {:.0} s", began.elapsed().as_secs_f64());
 }

@@ -25,7 +25,7 @@ struct FuzzOptions {
 }
 
 fn main() -> ExitCode {
-    match parse(std::env::args().skip(1)).and_then(|options| run(&options)) {
+    match parse_arguments(std::env::args().skip(1)).and_then(|options| run(&options)) {
         Ok(failures) => ExitCode::from(u8::from(failures > 0)),
         Err(message) => {
             eprintln!("{message}\n{USAGE}\n\ntargets: {}", TARGETS.map(|target| target.name).join(", "));
@@ -55,7 +55,7 @@ fn run(options: &FuzzOptions) -> Result<u64, String> {
     Ok(failures)
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<FuzzOptions, String> {
+fn parse_arguments(mut words: impl Iterator<Item = String>) -> Result<FuzzOptions, String> {
     let duration = Duration::from_secs(60);
     let mut options = FuzzOptions { targets: TARGETS.to_vec(), duration, seed: 1, save: None, replay: None, child: None };
     while let Some(word) = words.next() {

@@ -6,8 +6,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use sheaf_tests::Shape;
-use sheaf_tests::queries::gate::{self, Options};
+use sheaf_tests::ClusterShape;
+use sheaf_tests::queries::differential::{self, DifferentialOptions};
 use sheaf_tests::queries::random;
 
 const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--workers 1,2,3] [--threads 1,2,8] [--memory 64MiB,4GiB]
@@ -31,11 +31,11 @@ fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| !first.starts_with("--")) {
         return sheaf_client::main();
     }
-    match parse(arguments) {
+    match parse_arguments(arguments) {
         Ok(options) => {
-            let report = gate::run(&options);
+            let report = differential::run_differential_test(&options);
             println!("{report}");
-            ExitCode::from(u8::from(report.verdict().is_err()))
+            ExitCode::from(u8::from(report.check().is_err()))
         }
         Err(message) => {
             eprintln!("{message}\n{USAGE}");
@@ -44,10 +44,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
+fn parse_arguments(mut words: impl Iterator<Item = String>) -> Result<DifferentialOptions, String> {
     let program = std::env::current_exe().map_err(|e| format!("cannot determine the path of this executable: {e}"))?;
-    let mut options =
-        Options { program, seed: 1, first: 0, count: 300, shapes: Vec::new(), spread: false, reduced: 20, save_to: None };
+    let mut options = DifferentialOptions {
+        program,
+        seed: 1,
+        first: 0,
+        count: 300,
+        shapes: Vec::new(),
+        spread: false,
+        max_minimized: 20,
+        save_to: None,
+    };
     let (mut workers, mut threads) = (vec![1, 2, 3], vec![1, 2, 8]);
     let mut memory = vec!["64MiB".to_owned(), "4GiB".to_owned()];
     let mut tables = None;
@@ -58,13 +66,13 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
         }
         let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;
         match word.as_str() {
-            "--seed" => options.seed = number(&word, &value)?,
-            "--first" => options.first = number(&word, &value)?,
-            "--count" => options.count = number(&word, &value)?,
-            "--reduce" => options.reduced = number(&word, &value)?,
-            "--workers" => workers = list(&word, &value)?,
-            "--threads" => threads = list(&word, &value)?,
-            "--memory" => memory = list(&word, &value)?,
+            "--seed" => options.seed = parse_number(&word, &value)?,
+            "--first" => options.first = parse_number(&word, &value)?,
+            "--count" => options.count = parse_number(&word, &value)?,
+            "--reduce" => options.max_minimized = parse_number(&word, &value)?,
+            "--workers" => workers = parse_list(&word, &value)?,
+            "--threads" => threads = parse_list(&word, &value)?,
+            "--memory" => memory = parse_list(&word, &value)?,
             "--tables" => tables = Some(PathBuf::from(value)),
             "--save" => options.save_to = Some(PathBuf::from(value)),
             "--program" => options.program = PathBuf::from(value),
@@ -74,14 +82,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
     if let Some(folder) = tables {
         random::write_tables(&folder, options.seed, options.first);
     }
-    options.shapes = Shape::each(&workers, &threads, &memory);
+    options.shapes = ClusterShape::combinations(&workers, &threads, &memory);
     Ok(options)
 }
 
-fn number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{option}: `{text}` is not a number"))
 }
 
-fn list<T: std::str::FromStr>(option: &str, text: &str) -> Result<Vec<T>, String> {
-    text.split(',').map(|item| number(option, item.trim())).collect()
+fn parse_list<T: std::str::FromStr>(option: &str, text: &str) -> Result<Vec<T>, String> {
+    text.split(',').map(|item| parse_number(option, item.trim())).collect()
 }

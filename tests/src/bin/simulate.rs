@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use sheaf_tests::simulation::{Mutation, many, run};
+use sheaf_tests::simulation::{SimMutation, run_seed, run_seeds};
 
 const USAGE: &str = "usage: simulate --seed N [--trace] [--mutation NAME]
        simulate --seeds COUNT [--first N] [--threads N] [--mutation NAME]
@@ -16,17 +16,17 @@ const USAGE: &str = "usage: simulate --seed N [--trace] [--mutation NAME]
   --mutation NAME   inject a deliberate bug; `list` prints the available mutations";
 
 #[derive(Default)]
-struct Arguments {
+struct SimulateArguments {
     seed: Option<u64>,
     trace: bool,
     seeds: Option<u64>,
     first: Option<u64>,
     threads: Option<usize>,
-    mutation: Option<Mutation>,
+    mutation: Option<SimMutation>,
 }
 
 fn main() -> ExitCode {
-    match parse(std::env::args().skip(1)) {
+    match parse_arguments(std::env::args().skip(1)) {
         Ok(arguments) => simulate(&arguments),
         Err(message) => {
             eprintln!("{message}");
@@ -35,17 +35,17 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
-    let mut arguments = Arguments::default();
+fn parse_arguments(mut words: impl Iterator<Item = String>) -> Result<SimulateArguments, String> {
+    let mut arguments = SimulateArguments::default();
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value\n{USAGE}"));
         match word.as_str() {
             "--trace" => arguments.trace = true,
-            "--seed" => arguments.seed = Some(number(&word, &value()?)?),
-            "--seeds" => arguments.seeds = Some(number(&word, &value()?)?),
-            "--first" => arguments.first = Some(number(&word, &value()?)?),
-            "--threads" => arguments.threads = Some(number(&word, &value()?)?),
-            "--mutation" => arguments.mutation = Some(mutation(&value()?)?),
+            "--seed" => arguments.seed = Some(parse_number(&word, &value()?)?),
+            "--seeds" => arguments.seeds = Some(parse_number(&word, &value()?)?),
+            "--first" => arguments.first = Some(parse_number(&word, &value()?)?),
+            "--threads" => arguments.threads = Some(parse_number(&word, &value()?)?),
+            "--mutation" => arguments.mutation = Some(parse_mutation(&value()?)?),
             _ => return Err(format!("unknown argument `{word}`\n{USAGE}")),
         }
     }
@@ -55,23 +55,23 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
     Ok(arguments)
 }
 
-fn number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{option}: `{text}` is not a non-negative integer"))
 }
 
-fn mutation(name: &str) -> Result<Mutation, String> {
-    Mutation::named(name).ok_or_else(|| {
-        let names: Vec<&str> = Mutation::ALL.into_iter().map(Mutation::name).collect();
+fn parse_mutation(name: &str) -> Result<SimMutation, String> {
+    SimMutation::from_name(name).ok_or_else(|| {
+        let names: Vec<&str> = SimMutation::ALL.into_iter().map(SimMutation::name).collect();
         format!("unknown mutation `{name}`; expected one of: {}", names.join(", "))
     })
 }
 
-fn simulate(arguments: &Arguments) -> ExitCode {
+fn simulate(arguments: &SimulateArguments) -> ExitCode {
     let began = Instant::now();
     let failed = match arguments.seed {
         Some(seed) => {
-            let verdict = run(seed, arguments.mutation, arguments.trace);
-            println!("seed {seed} ({}): {} lines, trace hash {:016x}", verdict.character, verdict.lines, verdict.hash);
+            let verdict = run_seed(seed, arguments.mutation, arguments.trace);
+            println!("seed {seed} ({}): {} lines, trace hash {:016x}", verdict.profile, verdict.lines, verdict.hash);
             println!("{:#?}", verdict.counts);
             verdict.failure.into_iter().collect()
         }
@@ -79,7 +79,7 @@ fn simulate(arguments: &Arguments) -> ExitCode {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             let threads = arguments.threads.unwrap_or(cores);
             let seeds = arguments.seeds.unwrap_or(0);
-            let summary = many(arguments.first.unwrap_or(1), seeds, threads, arguments.mutation, false);
+            let summary = run_seeds(arguments.first.unwrap_or(1), seeds, threads, arguments.mutation, false);
             print!("{summary}");
             println!("  {:<40} {:>14.1}", "elapsed seconds", began.elapsed().as_secs_f64());
             summary.failures

@@ -7,14 +7,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// The error message for a machine on which the disk cannot be created.
-const NEEDED: &str = "this test needs `unshare` and `nsenter` (util-linux) and the right to mount a tmpfs in a mount \
+const REQUIREMENTS: &str = "this test needs `unshare` and `nsenter` (util-linux) and the right to mount a tmpfs in a mount \
     namespace of its own: run it as root, or allow unprivileged user namespaces \
     (sysctl kernel.apparmor_restrict_unprivileged_userns=0)";
 
 /// A small file system that is only visible to processes started through [`SmallDisk::command`].
 #[derive(Debug)]
 pub struct SmallDisk {
-    folder: PathBuf,
+    mount_point: PathBuf,
     /// The process that keeps the mount namespace alive.
     holder: Child,
     as_root: bool,
@@ -30,15 +30,15 @@ impl SmallDisk {
         let mut command = Command::new("unshare");
         command.arg("--mount").args((!as_root).then_some("--map-root-user"));
         command.args(["sh", "-c", &script]).arg(folder).arg(&ready).stdin(Stdio::null());
-        let mut holder = command.spawn().unwrap_or_else(|e| panic!("{NEEDED}: {e}"));
+        let mut holder = command.spawn().unwrap_or_else(|e| panic!("{REQUIREMENTS}: {e}"));
         let began = Instant::now();
         while !ready.exists() {
-            let ended = holder.try_wait().unwrap();
-            assert!(ended.is_none(), "{NEEDED}: `unshare` exited with {ended:?}");
-            assert!(began.elapsed() < Duration::from_secs(20), "{NEEDED}: the tmpfs was not mounted within 20 s");
+            let exit_status = holder.try_wait().unwrap();
+            assert!(exit_status.is_none(), "{REQUIREMENTS}: `unshare` exited with {exit_status:?}");
+            assert!(began.elapsed() < Duration::from_secs(20), "{REQUIREMENTS}: the tmpfs was not mounted within 20 s");
             std::thread::sleep(Duration::from_millis(5));
         }
-        Self { folder: folder.to_owned(), holder, as_root }
+        Self { mount_point: folder.to_owned(), holder, as_root }
     }
 
     /// Returns a command that runs `program` inside the namespace, with `folder` as its working directory.
@@ -55,24 +55,26 @@ impl SmallDisk {
     /// Fills all free space with one file.
     pub fn fill(&self) {
         // `cat` is expected to fail once the disk is full, so `df` checks the result instead.
-        self.shell("cat /dev/zero > \"$0/filler\" 2>/dev/null; test \"$(df --output=avail \"$0\" | tail -n 1 | tr -d ' ')\" = 0");
+        self.run_script(
+            "cat /dev/zero > \"$0/filler\" 2>/dev/null; test \"$(df --output=avail \"$0\" | tail -n 1 | tr -d ' ')\" = 0",
+        );
     }
 
     /// Frees the space that [`Self::fill`] used.
     pub fn free(&self) {
-        self.shell("rm -f \"$0/filler\"");
+        self.run_script("rm -f \"$0/filler\"");
     }
 
     /// Lists the files on the disk.
     pub fn files(&self) -> Vec<String> {
-        let listing = self.shell("find \"$0\" -type f");
+        let listing = self.run_script("find \"$0\" -type f");
         listing.lines().map(str::to_owned).collect()
     }
 
     /// Runs a shell script inside the namespace, with the mount point as `$0`, and returns its output.
-    fn shell(&self, script: &str) -> String {
+    fn run_script(&self, script: &str) -> String {
         let mut command = self.command(Path::new("sh"), Path::new("/"));
-        let output = command.args(["-c", script]).arg(&self.folder).output().unwrap();
+        let output = command.args(["-c", script]).arg(&self.mount_point).output().unwrap();
         assert!(output.status.success(), "`{script}` failed on the small disk: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -91,12 +93,12 @@ mod tests {
     use super::SmallDisk;
 
     #[test]
-    fn it_is_full_when_told_and_has_room_again() {
+    fn writes_fail_after_fill_and_succeed_after_free() {
         let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("small");
-        let disk = SmallDisk::new(&place, 256 << 10);
+        let mount_point = folder.path().join("small");
+        let disk = SmallDisk::new(&mount_point, 256 << 10);
         let write = |name: &str| {
-            let file = place.join(name);
+            let file = mount_point.join(name);
             let status = disk
                 .command("sh".as_ref(), "/".as_ref())
                 .args(["-c", "head -c 9000 /dev/zero > \"$0\" 2>/dev/null"])
@@ -109,7 +111,7 @@ mod tests {
         assert!(!write("b"));
         disk.free();
         assert!(write("c"));
-        assert!(std::fs::read_dir(&place).unwrap().next().is_none(), "the files should be invisible outside the namespace");
+        assert!(std::fs::read_dir(&mount_point).unwrap().next().is_none(), "the files should be invisible outside the namespace");
         assert!(disk.files().iter().any(|name| name.ends_with("/a")));
     }
 }

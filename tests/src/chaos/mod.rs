@@ -1,30 +1,30 @@
 //! Fault injection for test clusters: throttled processes, memory limits, full disks and unreliable networks.
 
-pub mod cage;
+pub mod cgroup;
 pub mod disk;
 pub mod proxy;
 pub mod throttle;
 
-pub use cage::Cage;
+pub use cgroup::MemoryCgroup;
 pub use disk::SmallDisk;
-pub use proxy::{Network, Proxy};
-pub use throttle::Throttle;
+pub use proxy::{FaultProxy, NetworkConditions};
+pub use throttle::ProcessThrottle;
 
 /// A small xorshift random number generator. The same seed picks the same processes to kill, in the same order.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct ChaosRng(u64);
 
-impl Dice {
+impl ChaosRng {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
     /// Returns a random number in `0..bound`.
-    pub fn roll(&mut self, sides: usize) -> usize {
+    pub fn next_below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        (self.0 >> 11) as usize % sides
+        (self.0 >> 11) as usize % bound
     }
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::sync::Once;
 
 /// The number of leading lines of a panic message to save. Some messages end with all the logs.
-const KEPT_LINES: usize = 12;
+const MAX_SAVED_LINES: usize = 12;
 
 thread_local! {
     static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
@@ -16,7 +16,7 @@ pub(super) fn record_panics() {
     INSTALL.call_once(|| {
         let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            LAST_PANIC.set(panic.to_string().lines().take(KEPT_LINES).collect::<Vec<_>>().join("\n"));
+            LAST_PANIC.set(panic.to_string().lines().take(MAX_SAVED_LINES).collect::<Vec<_>>().join("\n"));
             previous(panic);
         }));
     });

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 /// One line of a job's log.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Line {
+pub struct JobLogLine {
     /// The timestamp, according to the leader's clock.
     pub time_ms: u64,
     /// `trace`, `debug`, `info`, `warn` or `error`.
@@ -24,36 +24,36 @@ pub struct Line {
     /// The log message.
     pub text: String,
     /// The time at which the test read the line.
-    pub seen: Instant,
+    pub received_at: Instant,
 }
 
 /// A submitted job whose log is followed until this is dropped.
 #[derive(Debug)]
-pub struct Job {
+pub struct FollowedJob {
     /// The job ID.
     pub id: String,
-    shared: Arc<Shared>,
+    shared: Arc<FollowerState>,
     reader: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    lines: Mutex<Vec<Line>>,
+struct FollowerState {
+    lines: Mutex<Vec<JobLogLine>>,
     child: Mutex<Option<Child>>,
     done: AtomicBool,
 }
 
-impl Job {
+impl FollowedJob {
     /// Follows a job's log by running `command`. The command is restarted if it exits before the job ends.
     pub fn follow(id: &str, command: Command) -> Self {
-        let shared = Arc::new(Shared::default());
-        let inside = Arc::clone(&shared);
-        let reader = std::thread::spawn(move || read(command, &inside));
+        let shared = Arc::new(FollowerState::default());
+        let thread_state = Arc::clone(&shared);
+        let reader = std::thread::spawn(move || read_log(command, &thread_state));
         Self { id: id.to_owned(), shared, reader: Some(reader) }
     }
 
     /// Returns the lines read so far.
-    pub fn lines(&self) -> Vec<Line> {
+    pub fn lines(&self) -> Vec<JobLogLine> {
         self.shared.lines().clone()
     }
 
@@ -64,18 +64,18 @@ impl Job {
     }
 
     /// Returns whether a phase has started.
-    pub fn entered(&self, phase: &str) -> bool {
+    pub fn has_started_phase(&self, phase: &str) -> bool {
         self.shared.lines().iter().any(|line| line.phase == phase)
     }
 
     /// Returns whether a phase has finished.
-    pub fn left(&self, phase: &str) -> bool {
+    pub fn has_finished_phase(&self, phase: &str) -> bool {
         self.shared.lines().iter().any(|line| line.phase == phase && line.text.starts_with("phase done"))
     }
 
     /// Returns the log message that reports the job's outcome, or `None` if the job has not ended.
-    pub fn end(&self) -> Option<String> {
-        self.shared.end()
+    pub fn end_message(&self) -> Option<String> {
+        self.shared.end_message()
     }
 
     /// Returns `(step, time_ms)` for each completed training step, sorted by step. A repeated step has its latest time.
@@ -87,8 +87,8 @@ impl Job {
     }
 }
 
-impl Shared {
-    fn lines(&self) -> std::sync::MutexGuard<'_, Vec<Line>> {
+impl FollowerState {
+    fn lines(&self) -> std::sync::MutexGuard<'_, Vec<JobLogLine>> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -103,35 +103,36 @@ impl Shared {
         }
     }
 
-    fn end(&self) -> Option<String> {
+    fn end_message(&self) -> Option<String> {
         let ended =
-            |line: &&Line| ["succeeded", "failed", "cancelled"].iter().any(|s| line.text.starts_with(&format!("job {s}")));
+            |line: &&JobLogLine| ["succeeded", "failed", "cancelled"].iter().any(|s| line.text.starts_with(&format!("job {s}")));
         self.lines().iter().find(ended).map(|line| line.text.clone())
     }
 
     /// Parses and stores a log line. Lines that were already read before a reconnect are skipped.
-    fn take(&self, text: &str) {
+    fn push_line(&self, text: &str) {
         let Ok(value) = serde_json::from_str::<Value>(text) else { return };
         let text_of = |name: &str| value[name].as_str().unwrap_or_default().to_owned();
-        let line = Line {
+        let line = JobLogLine {
             time_ms: value["time_ms"].as_u64().unwrap_or(0),
             level: text_of("level"),
             phase: text_of("phase"),
             step: value["step"].as_u64(),
             text: text_of("text"),
-            seen: Instant::now(),
+            received_at: Instant::now(),
         };
         let mut lines = self.lines();
-        let known = |other: &Line| other.time_ms == line.time_ms && other.text == line.text && other.phase == line.phase;
-        if !lines.iter().rev().any(known) {
+        let is_duplicate =
+            |other: &JobLogLine| other.time_ms == line.time_ms && other.text == line.text && other.phase == line.phase;
+        if !lines.iter().rev().any(is_duplicate) {
             lines.push(line);
         }
     }
 }
 
-fn read(mut command: Command, shared: &Shared) {
+fn read_log(mut command: Command, shared: &FollowerState) {
     command.stdout(Stdio::piped()).stderr(Stdio::null());
-    while !shared.done.load(Ordering::Relaxed) && shared.end().is_none() {
+    while !shared.done.load(Ordering::Relaxed) && shared.end_message().is_none() {
         let mut child = command.spawn().unwrap();
         let output = child.stdout.take().unwrap();
         *shared.child() = Some(child);
@@ -140,7 +141,7 @@ fn read(mut command: Command, shared: &Shared) {
             shared.kill();
         }
         for line in BufReader::new(output).lines().map_while(Result::ok) {
-            shared.take(&line);
+            shared.push_line(&line);
         }
         if let Some(mut child) = shared.child().take() {
             let _ = child.wait();
@@ -150,7 +151,7 @@ fn read(mut command: Command, shared: &Shared) {
     }
 }
 
-impl Drop for Job {
+impl Drop for FollowedJob {
     fn drop(&mut self) {
         self.shared.done.store(true, Ordering::Relaxed);
         self.shared.kill();

@@ -10,34 +10,34 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::process::LOOK;
+use crate::process::POLL_INTERVAL;
 
 /// A child process that is killed when this value is dropped, including during a panic.
 #[derive(Debug)]
-pub struct Node {
+pub struct NodeProcess {
     /// The name of the process in messages.
     pub name: String,
     log: PathBuf,
     child: Child,
-    ended: Option<(ExitStatus, Instant)>,
+    exit: Option<(ExitStatus, Instant)>,
 }
 
 /// A warning, error or panic in the log of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Alarm {
+pub struct LogWarning {
     /// The name of the process.
     pub node: String,
     /// The complete log line.
     pub line: String,
 }
 
-impl Node {
+impl NodeProcess {
     /// Starts a process whose output is appended to `log`.
     pub fn start(name: &str, mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
         let child = command.spawn().unwrap_or_else(|e| panic!("failed to start {name}: {e}: {command:?}"));
-        Self { name: name.to_owned(), log: log.to_owned(), child, ended: None }
+        Self { name: name.to_owned(), log: log.to_owned(), child, exit: None }
     }
 
     /// Returns the process ID.
@@ -47,8 +47,9 @@ impl Node {
 
     /// Sends a signal, unless the process is known to have exited.
     pub fn signal(&self, signal: Signal) {
-        if self.ended.is_none() {
-            kill_process(Pid::from_child(&self.child), signal).unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.name));
+        if self.exit.is_none() {
+            kill_process(Pid::from_child(&self.child), signal)
+                .unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.name));
         }
     }
 
@@ -59,44 +60,44 @@ impl Node {
     }
 
     /// Returns the exit status, or `None` if the process is still running.
-    pub fn exited(&mut self) -> Option<ExitStatus> {
-        if self.ended.is_none() {
-            self.ended = self.child.try_wait().unwrap().map(|status| (status, Instant::now()));
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        if self.exit.is_none() {
+            self.exit = self.child.try_wait().unwrap().map(|status| (status, Instant::now()));
         }
-        self.ended.map(|(status, _)| status)
+        self.exit.map(|(status, _)| status)
     }
 
     /// Returns the time since the exit was first observed.
-    pub fn gone_for(&self) -> Option<Duration> {
-        self.ended.map(|(_, at)| at.elapsed())
+    pub fn time_since_exit(&self) -> Option<Duration> {
+        self.exit.map(|(_, at)| at.elapsed())
     }
 
     /// Waits for the process to exit, and panics after `timeout`.
     #[track_caller]
-    pub fn wait(&mut self, limit: Duration) -> ExitStatus {
+    pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
         let began = Instant::now();
         loop {
-            if let Some(status) = self.exited() {
+            if let Some(status) = self.exit_status() {
                 return status;
             }
-            assert!(began.elapsed() < limit, "{} did not exit within {limit:?}:\n{}", self.name, self.tail(40));
-            std::thread::sleep(LOOK);
+            assert!(began.elapsed() < timeout, "{} did not exit within {timeout:?}:\n{}", self.name, self.tail(40));
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Returns the whole log, including the output from before any restarts.
-    pub fn text(&self) -> String {
+    pub fn read_log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Returns the last lines of the log.
     pub fn tail(&self, lines: usize) -> String {
-        tail(&self.text(), lines)
+        tail(&self.read_log(), lines)
     }
 
     /// Describes how the process exited.
-    pub fn ending(&mut self) -> String {
-        match self.exited() {
+    pub fn describe_exit(&mut self) -> String {
+        match self.exit_status() {
             None => "still running".to_owned(),
             Some(status) => match status.signal() {
                 Some(signal) => format!("killed by signal {signal}"),
@@ -106,9 +107,9 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
-        if self.ended.is_none() {
+        if self.exit.is_none() {
             // An error means that the process has already exited.
             let _ = self.child.kill();
             let _ = self.child.wait();
@@ -123,12 +124,12 @@ pub fn tail(log: &str, lines: usize) -> String {
 }
 
 /// Returns the warnings, errors and panic messages in a log.
-pub fn alarms(node: &str, log: &str) -> Vec<Alarm> {
-    let alarm = |line: &str| Alarm { node: node.to_owned(), line: line.to_owned() };
-    log.lines().filter(|line| is_alarm(line)).map(alarm).collect()
+pub fn find_warnings(node: &str, log: &str) -> Vec<LogWarning> {
+    let to_warning = |line: &str| LogWarning { node: node.to_owned(), line: line.to_owned() };
+    log.lines().filter(|line| is_warning(line)).map(to_warning).collect()
 }
 
-fn is_alarm(line: &str) -> bool {
+fn is_warning(line: &str) -> bool {
     match serde_json::from_str::<Value>(line) {
         Ok(entry) => matches!(entry["level"].as_str(), Some("WARN" | "ERROR")),
         Err(_) => line.contains("panicked at"),
@@ -137,14 +138,14 @@ fn is_alarm(line: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_alarm;
+    use super::is_warning;
 
     #[test]
-    fn warnings_errors_and_panics_are_alarms() {
-        assert!(is_alarm(r#"{"level":"WARN","message":"worker lost"}"#));
-        assert!(is_alarm(r#"{"level":"ERROR","message":"WARN"}"#));
-        assert!(is_alarm("thread 'main' panicked at src/lib.rs:1:2:"));
-        assert!(!is_alarm(r#"{"level":"INFO","message":"ERROR"}"#));
-        assert!(!is_alarm("listening on 127.0.0.1:1"));
+    fn warnings_errors_and_panics_are_detected() {
+        assert!(is_warning(r#"{"level":"WARN","message":"worker lost"}"#));
+        assert!(is_warning(r#"{"level":"ERROR","message":"WARN"}"#));
+        assert!(is_warning("thread 'main' panicked at src/lib.rs:1:2:"));
+        assert!(!is_warning(r#"{"level":"INFO","message":"ERROR"}"#));
+        assert!(!is_warning("listening on 127.0.0.1:1"));
     }
 }

@@ -9,7 +9,7 @@ use crate::chaos::SmallDisk;
 
 /// The configuration of a test cluster.
 #[derive(Debug, Clone)]
-pub struct Setup {
+pub struct ClusterOptions {
     /// The initial number of workers.
     pub workers: usize,
     /// The number of threads per worker.
@@ -20,7 +20,7 @@ pub struct Setup {
     /// to hit them.
     pub paranoid: bool,
     /// Additional command-line arguments for the coordinator.
-    pub coordinator: Vec<String>,
+    pub coordinator_arguments: Vec<String>,
     /// The delay after which a dead worker is restarted. `None` disables restarts.
     pub restart_after: Option<Duration>,
     /// Overrides the workers' drain timeout, for tests where the default is too short on a busy machine.
@@ -29,14 +29,14 @@ pub struct Setup {
     pub state_disk: Option<(Arc<SmallDisk>, PathBuf)>,
 }
 
-impl Default for Setup {
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             workers: 2,
             threads: 1,
             memory: "256MiB".to_owned(),
             paranoid: false,
-            coordinator: Vec::new(),
+            coordinator_arguments: Vec::new(),
             restart_after: None,
             drain_timeout: None,
             state_disk: None,
@@ -44,7 +44,7 @@ impl Default for Setup {
     }
 }
 
-impl Setup {
+impl ClusterOptions {
     /// Returns the default options with the given number of single-threaded workers.
     pub fn workers(workers: usize) -> Self {
         Self { workers, ..Self::default() }
@@ -52,35 +52,35 @@ impl Setup {
 
     /// Slows the workers down by running them with `--paranoid`.
     #[must_use]
-    pub fn slow(self) -> Self {
+    pub fn with_slow_workers(self) -> Self {
         Self { paranoid: true, ..self }
     }
 
     /// Restarts dead workers after the given delay.
     #[must_use]
-    pub fn restarting(self, after: Duration) -> Self {
+    pub fn with_restart_after(self, after: Duration) -> Self {
         Self { restart_after: Some(after), ..self }
     }
 
     /// Disables speculative execution, so that every worker keeps its full share of shards however slow it is.
     #[must_use]
-    pub fn equal(self) -> Self {
-        self.coordinator(&["--speculation", "off"])
+    pub fn without_speculation(self) -> Self {
+        self.with_coordinator_arguments(&["--speculation", "off"])
     }
 
     /// Adds command-line arguments for the coordinator.
     #[must_use]
-    pub fn coordinator(mut self, arguments: &[&str]) -> Self {
-        self.coordinator.extend(arguments.iter().map(|argument| (*argument).to_owned()));
+    pub fn with_coordinator_arguments(mut self, arguments: &[&str]) -> Self {
+        self.coordinator_arguments.extend(arguments.iter().map(|argument| (*argument).to_owned()));
         self
     }
 }
 
 /// Options for a single worker, which override those of the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Launch {
+pub struct WorkerLaunchOptions {
     /// The address to connect to instead of the coordinator's, such as that of a proxy.
-    pub through: Option<SocketAddr>,
+    pub join_address: Option<SocketAddr>,
     /// A small disk that is visible to the worker.
     pub disk: Option<Arc<SmallDisk>>,
     /// The spill directory.
@@ -88,9 +88,9 @@ pub struct Launch {
     /// The value of the `--memory` flag.
     pub memory: Option<String>,
     /// The `cgroup.procs` file of the cgroup that the worker runs in.
-    pub cage: Option<PathBuf>,
+    pub cgroup_procs: Option<PathBuf>,
     /// Denies the worker access to the data directories.
-    pub blind: bool,
+    pub deny_data_access: bool,
     /// The limit on virtual memory in bytes (`ulimit -v`). An allocation beyond it aborts the worker.
     pub address_space: Option<u64>,
     /// Additional command-line arguments.

@@ -12,9 +12,9 @@ use arrow::array::{ArrayRef, BooleanArray, DictionaryArray, Float64Array, Int64A
 use arrow::datatypes::Int8Type;
 use arrow::ipc::writer::StreamWriter;
 use serde_json::json;
-use sheaf_records::foreign::{self, Said};
-use sheaf_records::registry::Registry;
-use sheaf_serve::{ServeOptions, Server};
+use sheaf_records::model_import::{self as importer, ImportOptions};
+use sheaf_records::registry::ModelRegistry;
+use sheaf_serve::{ModelServer, ServeOptions};
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds, model_import};
 
@@ -90,17 +90,17 @@ fn open() -> InputParser {
         // The server runs for as long as the closure owns its runtime.
         let _server = &scratch;
         let (route, body) = input.split_first().unwrap_or((&0, input));
-        let (status, answer) = post(&mut connection, ROUTES[usize::from(*route) % ROUTES.len()], body);
-        assert!(status < 500, "the server responded with {status}: {answer}");
-        if status == 200 { Ok(()) } else { Err(answer.replace('"', " ")) }
+        let (status, response) = post(&mut connection, ROUTES[usize::from(*route) % ROUTES.len()], body);
+        assert!(status < 500, "the server responded with {status}: {response}");
+        if status == 200 { Ok(()) } else { Err(response.replace('"', " ")) }
     })
 }
 
 async fn start_server(scratch: &ScratchStore) -> SocketAddr {
-    let registry = Registry::new(scratch.stores.clone(), scratch.root.display().to_string());
+    let registry = ModelRegistry::new(scratch.stores.clone(), scratch.root.display().to_string());
     let towns = ["Bath", "São Paulo", "Ube", "York", "Ålesund"].map(str::to_owned).to_vec();
-    let options = Said { categories: [("town".to_owned(), towns)].into(), ..Said::default() };
-    let imported = foreign::import(&model_import::read_fixture("xgb-town.json"), "m", &options).unwrap();
+    let options = ImportOptions { categories: [("town".to_owned(), towns)].into(), ..ImportOptions::default() };
+    let imported = importer::import(&model_import::read_fixture("xgb-town.json"), "m", &options).unwrap();
     let document = registry.documents().put(&imported.artifact).await.unwrap();
     let origin = serde_json::from_value(json!({"library": imported.library, "file": "m.json", "sha256": document})).unwrap();
     let record = imported.record(origin, document, "2026-01-01T00:00:00Z".to_owned()).unwrap();
@@ -114,12 +114,12 @@ async fn start_server(scratch: &ScratchStore) -> SocketAddr {
         max_body_bytes: 1 << 20,
         max_rate: None,
         threads: 1,
-        follow_every: hour,
+        reload_interval: hour,
         monitor: Some(false),
         monitor_every: hour,
         alerts: None,
     };
-    let server = Server::start(registry, options).await.unwrap();
+    let server = ModelServer::start(registry, options).await.unwrap();
     let address = server.address;
     tokio::spawn(server.run(std::future::pending()));
     address
@@ -133,9 +133,9 @@ fn post(connection: &mut BufReader<TcpStream>, (path, content_type): (&str, &str
     );
     connection.get_mut().write_all(&[head.as_bytes(), body].concat()).unwrap();
     let lines: Vec<String> = connection.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-    let first = lines.first().expect("no response; the server closes the connection when a handler panics");
+    let status_line = lines.first().expect("no response; the server closes the connection when a handler panics");
     let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
-    let mut answer = vec![0; length.parse().unwrap()];
-    connection.read_exact(&mut answer).unwrap();
-    (first.split(' ').nth(1).unwrap().parse().unwrap(), String::from_utf8_lossy(&answer).into_owned())
+    let mut response = vec![0; length.parse().unwrap()];
+    connection.read_exact(&mut response).unwrap();
+    (status_line.split(' ').nth(1).unwrap().parse().unwrap(), String::from_utf8_lossy(&response).into_owned())
 }

@@ -1,6 +1,6 @@
 //! Fuzz target: job files, from YAML to a job or to rendered error messages.
 
-use sheaf_job::file::{self, Overrides, Source};
+use sheaf_job::file::{self, JobOverrides, JobSource};
 
 use super::{FuzzTarget, InputParser, copy_seeds, list_repository_files};
 
@@ -75,8 +75,8 @@ fn load_seeds() -> Vec<Vec<u8>> {
 
 fn open() -> InputParser {
     Box::new(|input| {
-        let source = Source::from_bytes("job.yaml", input).map_err(|diagnostic| diagnostic.message)?;
-        file::read(&source, &Overrides::default()).map(drop).map_err(|diagnostics| {
+        let source = JobSource::from_bytes("job.yaml", input).map_err(|diagnostic| diagnostic.message)?;
+        file::read(&source, &JobOverrides::default()).map(drop).map_err(|diagnostics| {
             assert!(!file::render(&source, &diagnostics, false).is_empty());
             diagnostics[0].message.clone()
         })

@@ -19,10 +19,10 @@ mod table_file;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use sheaf_dataflow::stores::{StoreOptions, Stores};
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 use tokio::runtime::Runtime;
 
-use crate::simulation::rng::Rng;
+use crate::simulation::rng::SeededRng;
 
 /// All targets.
 pub const TARGETS: [FuzzTarget; 7] =
@@ -54,7 +54,7 @@ pub struct FuzzTarget {
 
 /// Generates the inputs of one target.
 pub struct InputGenerator {
-    rng: Rng,
+    rng: SeededRng,
     tokens: &'static [&'static str],
     corpus: Vec<Vec<u8>>,
     seed_count: usize,
@@ -65,15 +65,15 @@ impl InputGenerator {
     /// Starts from the target's seed inputs.
     pub fn new(target: &FuzzTarget, seed: u64) -> Self {
         let corpus = (target.seeds)();
-        let rng = Rng::new(seed, target.name);
+        let rng = SeededRng::new(seed, target.name);
         Self { rng, tokens: target.tokens, seed_count: corpus.len(), corpus, messages: HashSet::new() }
     }
 
     /// Returns the next input. Half of all inputs derive directly from a seed input, because those get furthest into
     /// the parser.
     pub fn generate(&mut self) -> Vec<u8> {
-        let among = if self.rng.chance(500) { self.seed_count } else { self.corpus.len() };
-        let mut input = self.corpus[self.rng.below(among as u64) as usize].clone();
+        let candidates = if self.rng.chance(500) { self.seed_count } else { self.corpus.len() };
+        let mut input = self.corpus[self.rng.below(candidates as u64) as usize].clone();
         let other = &self.corpus[self.rng.below(self.corpus.len() as u64) as usize];
         for _ in 0..1_u32 << self.rng.below(3) {
             mutate::mutate(&mut input, other, self.tokens, &mut self.rng);
@@ -84,14 +84,14 @@ impl InputGenerator {
     /// Adds an input to the corpus if its error message is of a new kind.
     pub fn observe(&mut self, input: Vec<u8>, outcome: &Result<(), String>) {
         let Err(message) = outcome else { return };
-        if input.len() <= MAX_CORPUS_BYTES && self.corpus.len() < MAX_CORPUS && self.messages.insert(classify(message)) {
+        if input.len() <= MAX_CORPUS_BYTES && self.corpus.len() < MAX_CORPUS && self.messages.insert(classify_message(message)) {
             self.corpus.push(input);
         }
     }
 }
 
 /// Reduces a message to its first words, without quoted values, numbers and paths.
-fn classify(message: &str) -> String {
+fn classify_message(message: &str) -> String {
     let words = message.split(['`', '"', '\'']).step_by(2).flat_map(str::split_whitespace);
     words.filter(|word| word.bytes().all(|byte| byte.is_ascii_lowercase())).take(8).collect()
 }
@@ -120,7 +120,7 @@ fn copy_seeds(seeds: &[&[u8]]) -> Vec<Vec<u8>> {
 /// A temporary directory, object stores that may read only that directory, and a Tokio runtime.
 struct ScratchStore {
     runtime: Runtime,
-    stores: Stores,
+    stores: StoreRegistry,
     root: PathBuf,
     _folder: tempfile::TempDir,
 }
@@ -130,7 +130,7 @@ impl ScratchStore {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().canonicalize().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let stores = Stores::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
         Self { runtime, stores, root, _folder: folder }
     }
 

@@ -1,6 +1,6 @@
 //! Fuzz target: model files of XGBoost (JSON and UBJSON), LightGBM and ONNX. A model that is accepted must also be storable.
 
-use sheaf_records::foreign::{self, Said};
+use sheaf_records::model_import::{self, ImportOptions};
 
 use super::{FuzzTarget, InputParser, list_repository_files};
 
@@ -42,7 +42,7 @@ pub(super) fn read_fixture(name: &str) -> Vec<u8> {
 
 fn open() -> InputParser {
     Box::new(|input| {
-        let imported = foreign::import(input, "m", &Said::default()).map_err(|error| error.message)?;
+        let imported = model_import::import(input, "m", &ImportOptions::default()).map_err(|error| error.message)?;
         imported.artifact.sha256().map(drop).map_err(|fault| fault.to_string())
     })
 }

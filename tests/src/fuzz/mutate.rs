@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::simulation::rng::Rng;
+use crate::simulation::rng::SeededRng;
 
 /// The maximum size of an input.
 const MAX_INPUT_BYTES: usize = 256 << 10;
@@ -35,7 +35,7 @@ const NUMBERS: [&str; 20] = [
 const CHARACTERS: [&str; 10] = ["\0", "\n", "\r", "\t", "é", "İ", "\u{a0}", "\u{feff}", "日", "😀"];
 
 /// Applies one random mutation. `other` is another input of the corpus, from which a part may be copied.
-pub(super) fn mutate(input: &mut Vec<u8>, other: &[u8], tokens: &[&str], rng: &mut Rng) {
+pub(super) fn mutate(input: &mut Vec<u8>, other: &[u8], tokens: &[&str], rng: &mut SeededRng) {
     let span = pick_span(input, rng);
     let before = span.start..span.start;
     let token = rng.pick(tokens).unwrap_or_default().as_bytes();
@@ -80,7 +80,7 @@ fn replace(input: &mut Vec<u8>, range: Range<usize>, with: &[u8]) {
 }
 
 /// Picks a short range, which usually starts and ends at word boundaries.
-fn pick_span(input: &[u8], rng: &mut Rng) -> Range<usize> {
+fn pick_span(input: &[u8], rng: &mut SeededRng) -> Range<usize> {
     let mut start = rng.below(input.len() as u64) as usize;
     let longest = 2 << rng.below(6);
     let mut end = (start + 1 + rng.below(longest) as usize).min(input.len());
@@ -92,13 +92,13 @@ fn pick_span(input: &[u8], rng: &mut Rng) -> Range<usize> {
 }
 
 /// Picks how often to repeat a fragment of this length. Every order of magnitude is about equally likely.
-fn pick_count(length: usize, rng: &mut Rng) -> usize {
-    let most = 2 << rng.below(17);
-    (2 + rng.below(most) as usize).min(MAX_INPUT_BYTES / 2 / length.max(1))
+fn pick_count(length: usize, rng: &mut SeededRng) -> usize {
+    let max_count = 2 << rng.below(17);
+    (2 + rng.below(max_count) as usize).min(MAX_INPUT_BYTES / 2 / length.max(1))
 }
 
 /// Repeats the span and the brackets that close it equally often: `f(x)` becomes `f(f(f(x)))`.
-fn nest(input: &mut Vec<u8>, span: Range<usize>, rng: &mut Rng) {
+fn nest(input: &mut Vec<u8>, span: Range<usize>, rng: &mut SeededRng) {
     const PAIRS: [(u8, u8); 4] = [(b'(', b')'), (b'[', b']'), (b'{', b'}'), (b'<', b'>')];
     let mut closing = Vec::new();
     for byte in &input[span.clone()] {

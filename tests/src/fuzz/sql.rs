@@ -1,10 +1,10 @@
 //! Fuzz target: SQL text, through the size limits, the rewrites of the syntax tree and the logical optimizer. Nothing is executed.
 
-use sheaf_dataflow::condition;
 use sheaf_dataflow::query::QueryRequest;
-use sheaf_dataflow::query::asked::Asked;
-use sheaf_dataflow::session::create_session;
-use sheaf_job::Table;
+use sheaf_dataflow::query::planned_query::AdhocQueryPlan;
+use sheaf_job::TableSpec;
+use sheaf_sql::predicate;
+use sheaf_sql::session::create_session;
 
 use super::{FuzzTarget, InputParser, ScratchStore, copy_seeds};
 
@@ -74,13 +74,13 @@ const TOKENS: &[&str] = &[
 
 fn open() -> InputParser {
     let scratch = ScratchStore::new();
-    let tables = vec![Table::at("t", scratch.write("t.json", ROWS))];
+    let tables = vec![TableSpec::from_path("t", scratch.write("t.json", ROWS))];
     let session = create_session(&scratch.stores, 0);
     Box::new(move |input| {
         let sql = String::from_utf8_lossy(input).into_owned();
-        let as_condition = condition::check(&sql, "filter");
+        let as_condition = predicate::check(&sql, "filter");
         let request = QueryRequest { sql, tables: tables.clone(), ..QueryRequest::default() };
-        let as_query = scratch.block_on(Asked::plan(&session, &scratch.stores, &request, "sql"));
+        let as_query = scratch.block_on(AdhocQueryPlan::plan(&session, &scratch.stores, &request, "sql"));
         as_condition.or(as_query.map(drop)).map_err(|error| error.to_string())
     })
 }

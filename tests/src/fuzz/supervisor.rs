@@ -47,7 +47,7 @@ impl fmt::Display for FuzzReport {
 /// Fuzzes a target for some time and prints each failure. Failing inputs are saved in `save/TARGET/`.
 pub fn supervise(target: &FuzzTarget, first_seed: u64, duration: Duration, save: Option<&Path>) -> FuzzReport {
     let (start, mut report, mut seed) = (Instant::now(), FuzzReport::default(), first_seed);
-    while let Some(left) = duration.checked_sub(start.elapsed()) {
+    while let Some(remaining) = duration.checked_sub(start.elapsed()) {
         let folder = tempfile::tempdir().unwrap();
         let output = Command::new(std::env::current_exe().unwrap())
             .args([
@@ -56,7 +56,7 @@ pub fn supervise(target: &FuzzTarget, first_seed: u64, duration: Duration, save:
                 "--seed",
                 &seed.to_string(),
                 "--seconds",
-                &(left.as_secs() + 1).to_string(),
+                &(remaining.as_secs() + 1).to_string(),
                 "--child",
             ])
             .arg(folder.path())

@@ -1,7 +1,7 @@
 //! Shared driver of the file format fuzz targets. It writes an input to a file and reads that file as a table.
 
 use sheaf_dataflow::inspect;
-use sheaf_job::Table;
+use sheaf_job::TableSpec;
 
 use super::{InputParser, ScratchStore};
 
@@ -15,7 +15,8 @@ pub(super) fn open(extension: &'static str) -> InputParser {
         // Use a new name, so that the file metadata cache cannot return the entry of an earlier input.
         number += 1;
         let path = scratch.write(&format!("{number}.{extension}"), input);
-        let outcome = scratch.block_on(read(&scratch, &Table::at("t", &path), input.len().is_multiple_of(SCAN_EVERY)));
+        let outcome =
+            scratch.block_on(read_table(&scratch, &TableSpec::from_path("t", &path), input.len().is_multiple_of(SCAN_EVERY)));
         std::fs::remove_file(path).unwrap();
         // The reader reports a panic of its decoding thread as this error.
         assert!(!outcome.as_ref().is_err_and(|message| message.ends_with("decoding failed")), "the decoder panicked");
@@ -23,10 +24,11 @@ pub(super) fn open(extension: &'static str) -> InputParser {
     })
 }
 
-async fn read(scratch: &ScratchStore, table: &Table, scan: bool) -> Result<(), String> {
-    let info = inspect::inspect(&scratch.stores, table).await.map_err(|error| error.to_string())?;
+async fn read_table(scratch: &ScratchStore, table: &TableSpec, scan: bool) -> Result<(), String> {
+    let info = inspect::inspect_table(&scratch.stores, table).await.map_err(|error| error.to_string())?;
     if scan {
-        let mut head = inspect::head(&scratch.stores, table, usize::MAX >> 2).await.expect("an accepted file should be scannable");
+        let mut head =
+            inspect::preview_table(&scratch.stores, table, usize::MAX >> 2).await.expect("an accepted file should be scannable");
         let mut rows = 0;
         while let Some(batch) = head.rows.next().await.expect("every value should fit the inferred type") {
             rows += batch.num_rows() as u64;

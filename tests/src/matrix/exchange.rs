@@ -3,24 +3,29 @@
 
 use std::net::TcpListener;
 
-use super::{Case, Figures, Work, same};
-use crate::cluster::{Cluster, Launch, Setup};
+use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
+use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 
 /// The warnings that these scenarios cause.
 const EXPECTED_WARNINGS: &[&str] = &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed"];
 
 /// Starts three workers that use reduce-scatter in every step.
-fn start_cluster(case: &Case, work: &Work) -> Cluster {
-    let mut cluster =
-        Cluster::start(&case.program, Setup::workers(3).slow().equal().coordinator(&["--reduce-scatter", "always"]));
-    cluster.announce(EXPECTED_WARNINGS);
-    work.write(cluster.folder());
+fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCluster {
+    let mut cluster = TestCluster::start(
+        &config.program,
+        ClusterOptions::workers(3)
+            .with_slow_workers()
+            .without_speculation()
+            .with_coordinator_arguments(&["--reduce-scatter", "always"]),
+    );
+    cluster.allow_warnings(EXPECTED_WARNINGS);
+    workload.write(cluster.folder());
     cluster
 }
 
 /// Starts a fourth worker that advertises a different loopback address from the one it listens on. Returns a listener
 /// on the advertised address.
-fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
+fn start_misadvertised_worker(cluster: &mut TestCluster) -> TcpListener {
     let (decoy, port) = loop {
         let decoy = TcpListener::bind("127.0.0.2:0").unwrap();
         let port = decoy.local_addr().unwrap().port();
@@ -29,38 +34,38 @@ fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
         }
     };
     let arguments = ["--listen", &format!("127.0.0.1:{port}"), "--advertise", "127.0.0.2"].map(str::to_owned).to_vec();
-    cluster.start_worker_with(4, Launch { arguments, ..Launch::default() });
+    cluster.start_worker_with(4, WorkerLaunchOptions { arguments, ..WorkerLaunchOptions::default() });
     cluster.wait_joined(4);
     decoy
 }
 
 /// Kills a partition owner with SIGKILL while it is fetching partials. A peer that never responds keeps the step open
 /// until then.
-pub fn owner_killed(case: &Case) -> Figures {
-    let work = Work::default();
-    let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
+pub fn owner_killed(config: &ScenarioConfig) -> ScenarioMeasurements {
+    let workload = TrainingWorkload::default();
+    let (baseline, mut cluster) = (workload.baseline(config), start_cluster(config, &workload));
     let decoy = start_misadvertised_worker(&mut cluster);
     decoy.set_nonblocking(true).unwrap();
     let job = cluster.submit("job.yaml", &[]);
-    let _fetching = cluster.until("an owner to fetch from the fourth worker", |_| decoy.accept().ok());
+    let _fetching = cluster.wait_until("an owner to fetch from the fourth worker", |_| decoy.accept().ok());
     cluster.kill_worker(1);
     // The cause is either the lost worker or another owner's failed read, whichever the coordinator learns of first.
-    cluster.until("the step to be aborted", |cluster| cluster.log().contains("is computed again").then_some(()));
+    cluster.wait_until("the step to be aborted", |cluster| cluster.log().contains("is computed again").then_some(()));
     cluster.kill_worker(4);
-    let shown = cluster.wait_end(&job);
-    same(&cluster, &shown, &undisturbed);
+    let status = cluster.wait_end(&job);
+    assert_matches_baseline(&cluster, &status, &baseline);
     cluster.finish();
     vec!["an owner was killed in mid-step; the step was repeated, and the model and losses match the baseline".to_owned()]
 }
 
 /// The other workers cannot connect to one worker. The coordinator merges the partials instead.
-pub fn peer_unreachable(case: &Case) -> Figures {
-    let work = Work::default();
-    let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
+pub fn peer_unreachable(config: &ScenarioConfig) -> ScenarioMeasurements {
+    let workload = TrainingWorkload::default();
+    let (baseline, mut cluster) = (workload.baseline(config), start_cluster(config, &workload));
     drop(start_misadvertised_worker(&mut cluster));
     let job = cluster.submit("job.yaml", &[]);
-    let shown = cluster.wait_end(&job);
-    same(&cluster, &shown, &undisturbed);
+    let status = cluster.wait_end(&job);
+    assert_matches_baseline(&cluster, &status, &baseline);
     let log = cluster.log();
     assert!(log.contains("the worker at 127.0.0.2:") && log.contains("reduce-scatter failed twice"), "{}", cluster.logs());
     // Each stage detects the fault separately, but only training has enough steps to show the backoff.

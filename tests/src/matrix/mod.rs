@@ -29,13 +29,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Job};
-use crate::process::Sheaf;
+use crate::cluster::{FollowedJob, TestCluster};
+use crate::process::SheafRunner;
 use crate::write_parts;
 
 /// The settings for running a scenario.
 #[derive(Debug, Clone)]
-pub struct Case {
+pub struct ScenarioConfig {
     /// The binary under test.
     pub program: PathBuf,
     /// The minimum duration of the long form, or `None` for the short form.
@@ -43,9 +43,9 @@ pub struct Case {
 }
 
 /// The measurements of a scenario, one line of text each.
-pub type Figures = Vec<String>;
+pub type ScenarioMeasurements = Vec<String>;
 
-impl Case {
+impl ScenarioConfig {
     /// Returns the settings for the short form.
     pub fn short(program: &str) -> Self {
         Self { program: PathBuf::from(program), long: None }
@@ -59,7 +59,7 @@ impl Case {
 
 /// A training job over seven Parquet files of uneven size.
 #[derive(Debug, Clone)]
-pub struct Work {
+pub struct TrainingWorkload {
     /// The total number of rows.
     pub rows: usize,
     /// The number of rows per shard.
@@ -69,24 +69,24 @@ pub struct Work {
     /// Adds 4,096 hashed features, so that each checkpoint is large enough to be stored as a separate object.
     pub wide: bool,
     /// Additional columns for the `prepare` query, in the form `, expression AS name`.
-    pub also: String,
+    pub extra_columns: String,
 }
 
-impl Default for Work {
+impl Default for TrainingWorkload {
     fn default() -> Self {
-        Self { rows: 6000, shard_rows: 64, iterations: 30, wide: false, also: String::new() }
+        Self { rows: 6000, shard_rows: 64, iterations: 30, wide: false, extra_columns: String::new() }
     }
 }
 
-impl Work {
+impl TrainingWorkload {
     /// Returns the default workload with twice as many iterations, for faults that need more time.
     pub fn longer() -> Self {
         Self { iterations: 60, ..Self::default() }
     }
 
     /// Returns the text of the job file.
-    pub fn text(&self) -> String {
-        let Self { shard_rows, iterations, also, .. } = self;
+    pub fn job_file(&self) -> String {
+        let Self { shard_rows, iterations, extra_columns: also, .. } = self;
         let wide = if self.wide { "  - hash: {columns: city, size: 4096, as: place}\n" } else { "  - one_hot: city\n" };
         format!(
             "version: 1
@@ -114,40 +114,40 @@ publish: {{model: faults}}
     /// Writes the data and the job file to a directory.
     pub fn write(&self, folder: &Path) {
         write_parts(&folder.join("data"), 11, self.rows);
-        std::fs::write(folder.join("job.yaml"), self.text()).unwrap();
+        std::fs::write(folder.join("job.yaml"), self.job_file()).unwrap();
     }
 
     /// Returns the result of a fault-free `sheaf run` on one worker. The result is cached for the life of the process.
-    pub fn undisturbed(&self, case: &Case) -> Value {
-        static KNOWN: Mutex<BTreeMap<String, Value>> = Mutex::new(BTreeMap::new());
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = format!("{} {}", self.rows, self.text());
-        known.entry(key).or_insert_with(|| run_alone(self, case)).clone()
+    pub fn baseline(&self, config: &ScenarioConfig) -> Value {
+        static CACHE: Mutex<BTreeMap<String, Value>> = Mutex::new(BTreeMap::new());
+        let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = format!("{} {}", self.rows, self.job_file());
+        cache.entry(key).or_insert_with(|| run_baseline(self, config)).clone()
     }
 }
 
-fn run_alone(work: &Work, case: &Case) -> Value {
-    let sheaf = Sheaf::new(&case.program.display().to_string());
-    work.write(sheaf.folder());
+fn run_baseline(workload: &TrainingWorkload, config: &ScenarioConfig) -> Value {
+    let sheaf = SheafRunner::new(&config.program.display().to_string());
+    workload.write(sheaf.folder());
     let result = sheaf.run(&["run", "job.yaml", "--workers", "1", "--threads", "2", "-o", "json", "--quiet"]).succeeded().json();
-    let steps = losses(&result).len();
+    let steps = training_losses(&result).len();
     assert!(steps > 20, "the job took {steps} steps, but the scenarios need more than 20");
     result
 }
 
 /// Returns the model hash of a job result.
-pub fn hash_of(result: &Value) -> String {
+pub fn model_hash(result: &Value) -> String {
     result["model"]["sha256"].as_str().unwrap_or_else(|| panic!("no model hash in {result:#}")).to_owned()
 }
 
 /// Returns the training loss of each step.
-pub fn losses(result: &Value) -> Vec<f64> {
+pub fn training_losses(result: &Value) -> Vec<f64> {
     let losses = result["training"]["loss"].as_array();
     losses.unwrap_or_else(|| panic!("no losses in {result:#}")).iter().filter_map(Value::as_f64).collect()
 }
 
 /// Returns the number of shards that each worker computed over all training steps, by worker ID.
-pub fn contributed(result: &Value) -> BTreeMap<u64, u64> {
+pub fn shards_per_worker(result: &Value) -> BTreeMap<u64, u64> {
     let work = result["work"].as_array().and_then(|all| all.iter().find(|w| w["phase"] == "train"));
     let shards = work.map(|w| w["shards"].clone()).unwrap_or_default();
     let shards = shards.as_object().cloned().unwrap_or_default();
@@ -156,13 +156,13 @@ pub fn contributed(result: &Value) -> BTreeMap<u64, u64> {
 
 /// Asserts that a job produced the same model as the baseline run, with the same loss in every step.
 #[track_caller]
-pub fn same(cluster: &Cluster, shown: &Value, undisturbed: &Value) {
-    assert_eq!(cluster.model_of(shown), hash_of(undisturbed), "the model differs from the baseline\n{}", cluster.logs());
-    assert_eq!(losses(&shown["result"]), losses(undisturbed), "the losses differ from the baseline");
+pub fn assert_matches_baseline(cluster: &TestCluster, status: &Value, baseline: &Value) {
+    assert_eq!(cluster.model_hash(status), model_hash(baseline), "the model differs from the baseline\n{}", cluster.logs());
+    assert_eq!(training_losses(&status["result"]), training_losses(baseline), "the losses differ from the baseline");
 }
 
 /// Returns the mean duration of a training step in seconds, according to the leader's clock.
-pub fn seconds_per_step(job: &Job) -> f64 {
+pub fn seconds_per_step(job: &FollowedJob) -> f64 {
     let times = job.step_times();
     let (Some(first), Some(last)) = (times.first(), times.last()) else { return f64::NAN };
     (last.1 - first.1) as f64 / 1000.0 / (last.0 - first.0).max(1) as f64

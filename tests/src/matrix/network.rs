@@ -3,27 +3,36 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Case, Figures, Work, contributed, same};
-use crate::chaos::{Network, Proxy, Throttle};
-use crate::cluster::{Cluster, Job, Launch, PATIENCE, Setup};
+use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline, shards_per_worker};
+use crate::chaos::{FaultProxy, NetworkConditions, ProcessThrottle};
+use crate::cluster::{ClusterOptions, DEFAULT_TIMEOUT, FollowedJob, TestCluster, WorkerLaunchOptions};
 use crate::evidence;
 
 /// The warnings that are expected for a worker with an unreliable network.
-const TROUBLE: &[&str] = &[" lost", "silent", "computed alone", "gave", "disconnected", "not in the cluster", " failed"];
+const EXPECTED_WARNINGS: &[&str] =
+    &[" lost", "silent", "computed alone", "gave", "disconnected", "not connected to the coordinator", " failed"];
 
 /// The run and pause times for throttling the directly connected worker during a partition. Throttling makes the job
 /// outlast the partition without using a full core.
-const TURN: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(70));
+const THROTTLE_CYCLE: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(70));
 
 /// Starts a cluster with one directly connected worker, and adds `proxies` workers that each connect through their own
 /// proxy.
-fn cluster(case: &Case, work: &Work, setup: Setup, proxies: usize) -> (Cluster, Vec<Proxy>) {
-    let mut cluster = Cluster::start(&case.program, setup);
-    cluster.announce(TROUBLE);
-    work.write(cluster.folder());
-    let proxies: Vec<Proxy> = (0..proxies).map(|_| Proxy::new(cluster.address())).collect();
+fn start_cluster(
+    config: &ScenarioConfig,
+    workload: &TrainingWorkload,
+    setup: ClusterOptions,
+    proxies: usize,
+) -> (TestCluster, Vec<FaultProxy>) {
+    let mut cluster = TestCluster::start(&config.program, setup);
+    cluster.allow_warnings(EXPECTED_WARNINGS);
+    workload.write(cluster.folder());
+    let proxies: Vec<FaultProxy> = (0..proxies).map(|_| FaultProxy::new(cluster.address())).collect();
     for (number, proxy) in (2..).zip(&proxies) {
-        cluster.start_worker_with(number, Launch { through: Some(proxy.address), ..Launch::default() });
+        cluster.start_worker_with(
+            number,
+            WorkerLaunchOptions { join_address: Some(proxy.address), ..WorkerLaunchOptions::default() },
+        );
         cluster.wait_joined(number);
     }
     (cluster, proxies)
@@ -32,103 +41,119 @@ fn cluster(case: &Case, work: &Work, setup: Setup, proxies: usize) -> (Cluster, 
 /// Row 9: 50 ± 25 ms of latency, with 5% and 20% packet loss.
 ///
 /// Speculative execution is off, because the coordinator would otherwise soon assign almost nothing to the slow worker.
-pub fn slow_and_lossy(case: &Case) -> Figures {
-    let work = case.pick(Work::default(), Work::longer());
-    let undisturbed = work.undisturbed(case);
-    let (mut cluster, proxies) = cluster(case, &work, Setup::workers(1).slow().equal(), 1);
-    let number = cluster.wait_joined(2);
-    let mut figures = Figures::new();
-    for loss in case.pick(&[0.2][..], &[0.05, 0.2][..]) {
+pub fn latency_and_packet_loss(config: &ScenarioConfig) -> ScenarioMeasurements {
+    let workload = config.pick(TrainingWorkload::default(), TrainingWorkload::longer());
+    let baseline = workload.baseline(config);
+    let (mut cluster, proxies) =
+        start_cluster(config, &workload, ClusterOptions::workers(1).with_slow_workers().without_speculation(), 1);
+    let worker_id = cluster.wait_joined(2);
+    let mut measurements = ScenarioMeasurements::new();
+    for loss in config.pick(&[0.2][..], &[0.05, 0.2][..]) {
         let (delay, jitter) = (Duration::from_millis(25), Duration::from_millis(50));
-        proxies[0].set(Network { delay, jitter, loss: *loss, ..Network::default() });
-        let (lost_before, _) = proxies[0].losses();
+        proxies[0].set_conditions(NetworkConditions { delay, jitter, loss: *loss, ..NetworkConditions::default() });
+        let (lost_before, _) = proxies[0].loss_counts();
         let began = Instant::now();
         let job = cluster.submit("job.yaml", &[]);
-        let shown = cluster.wait_end(&job);
-        same(&cluster, &shown, &undisturbed);
-        let lost = proxies[0].losses().0 - lost_before;
-        let shards = contributed(&shown["result"]);
-        let all: u64 = shards.values().sum();
+        let status = cluster.wait_end(&job);
+        assert_matches_baseline(&cluster, &status, &baseline);
+        let lost = proxies[0].loss_counts().0 - lost_before;
+        let shards = shards_per_worker(&status["result"]);
+        let total: u64 = shards.values().sum();
         // The worker gets a higher ID if it has to reconnect.
-        let behind: u64 = shards.iter().filter(|(worker, _)| **worker >= number).map(|(_, n)| n).sum();
+        let proxied: u64 = shards.iter().filter(|(worker, _)| **worker >= worker_id).map(|(_, n)| n).sum();
         assert!(lost > 0, "the fault had no effect: no packets were lost");
-        assert!(behind * 4 >= all && behind < all, "both workers should contribute, but the proxied one computed {behind} of {all} shards");
-        figures.push(format!(
-            "{:.0}% loss: {lost} losses, {:.1} s, {behind} of {all} shards from the proxied worker",
+        assert!(
+            proxied * 4 >= total && proxied < total,
+            "both workers should contribute, but the proxied one computed {proxied} of {total} shards"
+        );
+        measurements.push(format!(
+            "{:.0}% loss: {lost} losses, {:.1} s, {proxied} of {total} shards from the proxied worker",
             loss * 100.0,
             began.elapsed().as_secs_f64()
         ));
     }
     cluster.finish();
-    figures
+    measurements
 }
 
 /// Row 8: disconnects and one-way partitions.
 ///
 /// One worker's connection is cut. Then its upstream direction and another worker's downstream direction are blocked at
 /// the same time. All faults are healed afterwards.
-pub fn cut_and_silent(case: &Case) -> Figures {
-    let work = case.pick(Work::longer(), Work { iterations: 400, ..Work::default() });
-    let undisturbed = work.undisturbed(case);
-    let (mut cluster, proxies) = cluster(case, &work, Setup::workers(1).slow(), 2);
+pub fn disconnect_and_one_way_partition(config: &ScenarioConfig) -> ScenarioMeasurements {
+    let workload = config.pick(TrainingWorkload::longer(), TrainingWorkload { iterations: 400, ..TrainingWorkload::default() });
+    let baseline = workload.baseline(config);
+    let (mut cluster, proxies) = start_cluster(config, &workload, ClusterOptions::workers(1).with_slow_workers(), 2);
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_step(&job, 3);
-    let slow = case.long.is_none().then(|| Throttle::new(cluster.worker(1).pid(), TURN.0, TURN.1));
-    let mut figures = Figures::new();
-    let cut = [Fault { what: "cut", number: 2, proxy: &proxies[0], network: None }];
-    figures.extend(heal(&mut cluster, &job, &cut));
-    let silent = |number: usize, what, network| Fault { what, number, proxy: &proxies[number - 2], network: Some(network) };
-    let up = Network { mute_up: true, ..Network::default() };
-    let down = Network { mute_down: true, ..Network::default() };
-    figures.extend(heal(&mut cluster, &job, &[silent(2, "upstream blocked", up), silent(3, "downstream blocked", down)]));
-    drop(slow);
-    let shown = cluster.wait_end_for(&job, 5 * PATIENCE);
-    same(&cluster, &shown, &undisturbed);
+    let throttle =
+        config.long.is_none().then(|| ProcessThrottle::new(cluster.worker(1).pid(), THROTTLE_CYCLE.0, THROTTLE_CYCLE.1));
+    let mut measurements = ScenarioMeasurements::new();
+    let cut = [NetworkFault { description: "cut", worker: 2, proxy: &proxies[0], network: None }];
+    measurements.extend(inject_and_heal(&mut cluster, &job, &cut));
+    let partition = |number: usize, what, network| NetworkFault {
+        description: what,
+        worker: number,
+        proxy: &proxies[number - 2],
+        network: Some(network),
+    };
+    let up = NetworkConditions { block_upstream: true, ..NetworkConditions::default() };
+    let down = NetworkConditions { block_downstream: true, ..NetworkConditions::default() };
+    measurements.extend(inject_and_heal(
+        &mut cluster,
+        &job,
+        &[partition(2, "upstream blocked", up), partition(3, "downstream blocked", down)],
+    ));
+    drop(throttle);
+    let status = cluster.wait_end_with_timeout(&job, 5 * DEFAULT_TIMEOUT);
+    assert_matches_baseline(&cluster, &status, &baseline);
     cluster.finish();
-    figures
+    measurements
 }
 
 /// A fault in the network of one worker.
-struct Fault<'a> {
-    what: &'a str,
-    number: usize,
-    proxy: &'a Proxy,
+struct NetworkFault<'a> {
+    description: &'a str,
+    worker: usize,
+    proxy: &'a FaultProxy,
     /// The conditions to apply, or `None` to cut the connection.
-    network: Option<Network>,
+    network: Option<NetworkConditions>,
 }
 
 /// Injects the faults together, and waits until training continues and the coordinator has dropped the affected
 /// workers. Then heals the network and waits for the workers to rejoin.
-fn heal(cluster: &mut Cluster, job: &Job, faults: &[Fault<'_>]) -> Figures {
-    let pids: Vec<u32> = faults.iter().map(|fault| cluster.worker(fault.number).pid()).collect();
-    let before: Vec<Vec<u64>> = pids.iter().map(|pid| evidence::numbers_of(&cluster.log(), *pid)).collect();
-    let (began, at) = (Instant::now(), job.step());
+fn inject_and_heal(cluster: &mut TestCluster, job: &FollowedJob, faults: &[NetworkFault<'_>]) -> ScenarioMeasurements {
+    let pids: Vec<u32> = faults.iter().map(|fault| cluster.worker(fault.worker).pid()).collect();
+    let ids_before: Vec<Vec<u64>> = pids.iter().map(|pid| evidence::worker_ids_of_process(&cluster.log(), *pid)).collect();
+    let (began, start_step) = (Instant::now(), job.step());
     for fault in faults {
         match fault.network {
-            None => fault.proxy.cut(),
-            Some(network) => fault.proxy.set(network),
+            None => fault.proxy.cut_connections(),
+            Some(network) => fault.proxy.set_conditions(network),
         }
     }
-    cluster.until("training to continue", |_| (job.step() >= at + 3).then_some(()));
+    cluster.wait_until("training to continue", |_| (job.step() >= start_step + 3).then_some(()));
     let gap = began.elapsed();
-    for numbers in &before {
+    for numbers in &ids_before {
         let number = *numbers.last().expect("the worker has joined");
-        cluster.until(&format!("the loss of worker {number}"), |cluster| evidence::is_gone(&cluster.log(), number).then_some(()));
-    }
-    faults.iter().for_each(|fault| fault.proxy.set(Network::default()));
-    assert!(job.end().is_none(), "the job ended before the network healed: increase the number of iterations");
-    let mut figures = Figures::new();
-    for (fault, (pid, before)) in faults.iter().zip(pids.iter().zip(&before)) {
-        cluster.until("the worker to rejoin", |cluster| {
-            (evidence::numbers_of(&cluster.log(), *pid).len() > before.len()).then_some(())
+        cluster.wait_until(&format!("the loss of worker {number}"), |cluster| {
+            evidence::is_worker_lost(&cluster.log(), number).then_some(())
         });
-        let back = began.elapsed();
-        figures.push(format!(
+    }
+    faults.iter().for_each(|fault| fault.proxy.set_conditions(NetworkConditions::default()));
+    assert!(job.end_message().is_none(), "the job ended before the network healed: increase the number of iterations");
+    let mut measurements = ScenarioMeasurements::new();
+    for (fault, (pid, ids_before)) in faults.iter().zip(pids.iter().zip(&ids_before)) {
+        cluster.wait_until("the worker to rejoin", |cluster| {
+            (evidence::worker_ids_of_process(&cluster.log(), *pid).len() > ids_before.len()).then_some(())
+        });
+        let rejoin_time = began.elapsed();
+        measurements.push(format!(
             "{}: three more steps after {:.2} s, rejoined after {:.2} s",
-            fault.what,
+            fault.description,
             gap.as_secs_f64(),
-            back.as_secs_f64()
+            rejoin_time.as_secs_f64()
         ));
     }
-    figures
+    measurements
 }

@@ -12,7 +12,7 @@ use arrow::array::{
 };
 
 use super::tables::write_file;
-use crate::Rows;
+use crate::TestRowGenerator;
 
 /// The number of rows in `readings`.
 pub const ROWS: usize = 3000;
@@ -22,32 +22,32 @@ const FIRST_DAY: i32 = 19_752;
 
 /// Writes the tables `readings` (three files) and `nothing` (one empty file) under a directory.
 pub fn write(folder: &Path) {
-    let mut source = Source { rows: Rows::new(5), next: 0 };
+    let mut source = ReadingsGenerator { rows: TestRowGenerator::new(5), next_id: 0 };
     for (part, rows) in [ROWS / 2, 1, ROWS - ROWS / 2 - 1].into_iter().enumerate() {
-        put(&folder.join("readings"), part, source.batch(rows));
+        write_part(&folder.join("readings"), part, source.batch(rows));
     }
-    put(&folder.join("nothing"), 0, source.batch(0));
+    write_part(&folder.join("nothing"), 0, source.batch(0));
 }
 
-fn put(folder: &Path, part: usize, batch: RecordBatch) {
+fn write_part(folder: &Path, part: usize, batch: RecordBatch) {
     std::fs::create_dir_all(folder).unwrap();
     let schema = batch.schema();
     let rows = RecordBatchIterator::new([Ok(batch)], schema);
     write_file(&folder.join(format!("part-{part}.parquet")), Box::new(rows), 400);
 }
 
-struct Source {
-    rows: Rows,
-    next: i64,
+struct ReadingsGenerator {
+    rows: TestRowGenerator,
+    next_id: i64,
 }
 
-impl Source {
+impl ReadingsGenerator {
     fn uniform(&mut self) -> f64 {
         self.rows.uniform()
     }
 
     /// Returns the value, or null with a probability of 10%.
-    fn maybe<T>(&mut self, value: T) -> Option<T> {
+    fn nullable<T>(&mut self, value: T) -> Option<T> {
         (self.uniform() >= 0.1).then_some(value)
     }
 
@@ -58,42 +58,42 @@ impl Source {
 
     /// Generates the next rows, with the columns `id, room, x, n, at, day, flag, price, note`.
     fn batch(&mut self, count: usize) -> RecordBatch {
-        let mut columns = Columns::default();
+        let mut columns = ColumnBuffers::default();
         for _ in 0..count {
-            self.row(&mut columns);
+            self.append_row(&mut columns);
         }
-        columns.batch()
+        columns.into_batch()
     }
 
-    fn row(&mut self, columns: &mut Columns) {
-        let id = self.next;
-        self.next += 1;
+    fn append_row(&mut self, columns: &mut ColumnBuffers) {
+        let id = self.next_id;
+        self.next_id += 1;
         columns.id.push(id);
         let room = ["attic", "cellar", "hall", "kitchen", "kitchen_2", "store 50%"][self.below(6)];
-        columns.room.push(self.maybe(room));
+        columns.room.push(self.nullable(room));
         let x = match self.below(40) {
             0 => 0.0,
             1 => -0.0,
             _ => 1.0 + 99.0 * self.uniform(),
         };
-        columns.x.push(self.maybe(x));
+        columns.x.push(self.nullable(x));
         let n = self.below(50) as i64 - 10;
-        columns.n.push(self.maybe(n));
+        columns.n.push(self.nullable(n));
         let at = i64::from(FIRST_DAY) * 86_400_000_000 + id * 61_000_001;
-        columns.at.push(self.maybe(at));
+        columns.at.push(self.nullable(at));
         let day = FIRST_DAY + self.below(400) as i32;
-        columns.day.push(self.maybe(day));
+        columns.day.push(self.nullable(day));
         let flag = self.uniform() < 0.5;
-        columns.flag.push(self.maybe(flag));
+        columns.flag.push(self.nullable(flag));
         let price = self.below(2_000_000) as i128 - 500_000;
-        columns.price.push(self.maybe(price));
+        columns.price.push(self.nullable(price));
         let note = ["", "ok", "50% off", "under_score", "Größe", "a'b", "back\\slash", "line\nbreak"][self.below(8)];
-        columns.note.push(self.maybe(note));
+        columns.note.push(self.nullable(note));
     }
 }
 
 #[derive(Default)]
-struct Columns {
+struct ColumnBuffers {
     id: Vec<i64>,
     room: Vec<Option<&'static str>>,
     x: Vec<Option<f64>>,
@@ -105,8 +105,8 @@ struct Columns {
     note: Vec<Option<&'static str>>,
 }
 
-impl Columns {
-    fn batch(self) -> RecordBatch {
+impl ColumnBuffers {
+    fn into_batch(self) -> RecordBatch {
         let price = Decimal128Array::from(self.price).with_precision_and_scale(12, 3).unwrap();
         let columns: Vec<(&str, ArrayRef)> = vec![
             ("id", Arc::new(Int64Array::from(self.id))),

@@ -13,13 +13,13 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use super::alone::Alone;
-use super::asked::{Answers, Asked};
-use super::duckdb::{DuckDb, by_kind};
-use super::random::{Dialect, Piece};
-use super::smallest::side_by_side;
-use super::{plain, statements};
-use crate::Shape;
+use super::duckdb::{DuckDb, normalize_types};
+use super::in_process::InProcessRunner;
+use super::minimize::parallel_map;
+use super::random::{SqlFragment, TargetDialect};
+use super::runner::{ClusterRunner, QueryRunner};
+use super::{statements, stock_datafusion};
+use crate::ClusterShape;
 
 const QUERIES_FILE: &str = "queries.sql";
 const SHAPE_PREFIX: &str = "-- cluster: ";
@@ -29,7 +29,7 @@ const DUCKDB_SUFFIX: &str = " for DuckDB";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegressionCase {
     /// The shape of the cluster.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// Usually the minimized query and the original one.
     pub queries: Vec<StoredQuery>,
 }
@@ -46,8 +46,8 @@ pub struct StoredQuery {
 
 impl StoredQuery {
     /// Prints a generated query in both dialects.
-    pub fn new(name: &str, query: &Piece) -> Self {
-        let (sql, duckdb_sql) = (query.print(Dialect::DataFusion), query.print(Dialect::DuckDb));
+    pub fn new(name: &str, query: &SqlFragment) -> Self {
+        let (sql, duckdb_sql) = (query.to_sql(TargetDialect::DataFusion), query.to_sql(TargetDialect::DuckDb));
         Self { name: name.to_owned(), sql, duckdb_sql, ordered: query.is_ordered() }
     }
 }
@@ -59,10 +59,10 @@ impl RegressionCase {
         let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("failed to read {}: {e}", path.display()));
         let shape = text.lines().find_map(|line| line.strip_prefix(SHAPE_PREFIX));
         let shape = shape.unwrap_or_else(|| panic!("{} has no line `{SHAPE_PREFIX}FLAGS`", path.display())).parse().unwrap();
-        let (for_duckdb, own): (Vec<_>, Vec<_>) =
-            statements::list(&text).into_iter().partition(|s| s.name.ends_with(DUCKDB_SUFFIX));
-        assert!(!own.is_empty(), "{} has no query", path.display());
-        let queries = own.into_iter().map(|query| {
+        let (for_duckdb, for_sheaf): (Vec<_>, Vec<_>) =
+            statements::parse_list(&text).into_iter().partition(|s| s.name.ends_with(DUCKDB_SUFFIX));
+        assert!(!for_sheaf.is_empty(), "{} has no query", path.display());
+        let queries = for_sheaf.into_iter().map(|query| {
             let spelling = for_duckdb.iter().find(|other| other.name.strip_suffix(DUCKDB_SUFFIX) == Some(&query.name));
             let duckdb_sql = spelling.map_or(&query.sql, |other| &other.sql).clone();
             StoredQuery { name: query.name, sql: query.sql, duckdb_sql, ordered: query.ordered }
@@ -87,7 +87,9 @@ impl RegressionCase {
     }
 
     fn copy_tables(&self, from: &Path, to: &Path) {
-        for table in plain::names(from).iter().filter(|table| self.queries.iter().any(|query| query.sql.contains(*table))) {
+        for table in
+            stock_datafusion::list_tables(from).iter().filter(|table| self.queries.iter().any(|query| query.sql.contains(*table)))
+        {
             std::fs::create_dir_all(to.join(table)).unwrap();
             for file in std::fs::read_dir(from.join(table)).unwrap().map(Result::unwrap) {
                 std::fs::copy(file.path(), to.join(table).join(file.file_name())).unwrap();
@@ -101,17 +103,19 @@ impl RegressionCase {
         let cluster = self.shape.start_cluster(program);
         let tables = cluster.folder().join("data");
         self.copy_tables(folder, &tables);
-        let (local, distributed) = (Alone::default(), Asked::connect(&cluster));
-        let engines: [(&str, &dyn Answers); 2] = [("one process", &local), ("the cluster", &distributed)];
+        let (local, distributed) = (InProcessRunner::default(), ClusterRunner::connect(&cluster));
+        let engines: [(&str, &dyn QueryRunner); 2] = [("one process", &local), ("the cluster", &distributed)];
         let mut differences = Vec::new();
         for query in &self.queries {
-            let place = format!("{}, query `{}`", folder.display(), query.name);
-            let expected = duckdb.answer(&tables, &query.duckdb_sql).unwrap_or_else(|e| panic!("{place}: DuckDB failed: {e}"));
-            let results = side_by_side(&engines, |(_, engine)| engine.answer(&tables, &query.sql));
+            let location = format!("{}, query `{}`", folder.display(), query.name);
+            let expected =
+                duckdb.run_query(&tables, &query.duckdb_sql).unwrap_or_else(|e| panic!("{location}: DuckDB failed: {e}"));
+            let results = parallel_map(&engines, |(_, engine)| engine.run_query(&tables, &query.sql));
             for ((engine_name, _), result) in engines.iter().zip(results) {
-                let compared =
-                    result.map_err(|e| format!("{e:?}")).and_then(|rows| expected.compare(&by_kind(&rows), query.ordered));
-                differences.extend(compared.err().map(|why| format!("{place}, {engine_name}: {why}")));
+                let compared = result
+                    .map_err(|e| format!("{e:?}"))
+                    .and_then(|rows| expected.compare(&normalize_types(&rows), query.ordered));
+                differences.extend(compared.err().map(|why| format!("{location}, {engine_name}: {why}")));
             }
         }
         differences
@@ -128,11 +132,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (tables, saved) = (folder.path().join("tables"), folder.path().join("case"));
         random::write_tables(&tables, 1, 0);
-        let queries = (0..random::GROUP).map(|number| StoredQuery::new(&format!("q{number}"), &random::statement(1, number)));
-        let case = RegressionCase { shape: Shape::two()[1].clone(), queries: queries.collect() };
+        let queries = (0..random::STATEMENTS_PER_GROUP)
+            .map(|number| StoredQuery::new(&format!("q{number}"), &random::generate_statement(1, number)));
+        let case = RegressionCase { shape: ClusterShape::contrasting_pair()[1].clone(), queries: queries.collect() };
         assert!(case.queries.iter().any(|query| query.ordered) && case.queries.iter().any(|query| query.sql != query.duckdb_sql));
         case.save(&saved, "A description\nof two lines.", &tables);
         assert_eq!(RegressionCase::load(&saved), case);
-        assert_eq!(plain::names(&saved), plain::names(&tables));
+        assert_eq!(stock_datafusion::list_tables(&saved), stock_datafusion::list_tables(&tables));
     }
 }

@@ -32,23 +32,23 @@ pub const TABLES: &[(&str, i32)] = &[
 ];
 
 /// The approximate number of rows in `lineitem` at scale factor 1.
-const LINES: f64 = 6_000_000.0;
+const LINEITEM_ROWS: f64 = 6_000_000.0;
 
 /// Writes all tables at a scale factor to `FOLDER/TABLE/part-N.parquet`.
 pub fn write(folder: &Path, scale: f64) {
-    let group_rows = (LINES * scale / 12.0).clamp(1_000.0, 131_072.0) as usize;
+    let group_rows = (LINEITEM_ROWS * scale / 12.0).clamp(1_000.0, 131_072.0) as usize;
     for (table, files) in TABLES {
         let folder = folder.join(table);
         std::fs::create_dir_all(&folder).unwrap();
         for part in 1..=*files {
-            let rows = rows(table, scale, part, *files);
+            let rows = generate_part(table, scale, part, *files);
             write_file(&folder.join(format!("part-{part}.parquet")), rows, group_rows);
         }
     }
 }
 
 /// Generates the rows of one part of a table.
-fn rows(table: &str, scale: f64, part: i32, parts: i32) -> Box<dyn RecordBatchReader> {
+fn generate_part(table: &str, scale: f64, part: i32, parts: i32) -> Box<dyn RecordBatchReader> {
     match table {
         "region" => Box::new(RegionArrow::new(RegionGenerator::new(scale, part, parts))),
         "nation" => Box::new(NationArrow::new(NationGenerator::new(scale, part, parts))),

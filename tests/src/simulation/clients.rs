@@ -3,11 +3,11 @@
 
 use sheaf_cluster::{JobId, JobState, Millis};
 
-use super::agenda::{Happening, MS, Owner, SECOND};
-use super::invariants::Fact;
-use super::problem::{Work, problems};
-use super::rng::Rng;
-use super::world::World;
+use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
+use super::invariants::SimObservation;
+use super::problem::{SimStageSpec, problems};
+use super::rng::SeededRng;
+use super::world::SimWorld;
 
 /// The effect of a poison shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,15 +20,15 @@ pub(super) enum PoisonKind {
 
 /// A shard that cannot be computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Poison {
+pub(super) struct PoisonShard {
     pub shard: u32,
     pub kind: PoisonKind,
 }
 
-impl Poison {
+impl PoisonShard {
     /// Returns whether the poison affects a stage. It is in the data, so it affects every stage that reads shards.
-    pub fn is_in(self, work: Work) -> bool {
-        work.view().is_some()
+    pub fn affects(self, work: SimStageSpec) -> bool {
+        work.cache_key().is_some()
     }
 }
 
@@ -39,12 +39,12 @@ pub(super) struct JobSpec {
     pub problem: usize,
     /// Whether the prepare phase is a single task on one worker.
     pub writes: bool,
-    pub poison: Option<Poison>,
+    pub poison: Option<PoisonShard>,
 }
 
 /// A job submission.
 #[derive(Debug, Clone)]
-pub(super) struct Ticket {
+pub(super) struct JobSubmission {
     pub spec: JobSpec,
     pub key: Option<String>,
     pub namespace: String,
@@ -56,15 +56,15 @@ pub(super) struct Ticket {
 
 /// A request from a client.
 #[derive(Debug, Clone)]
-pub(super) enum Request {
-    Submit(Ticket),
+pub(super) enum ClientRequest {
+    Submit(JobSubmission),
     Show(JobId),
     Cancel(JobId),
 }
 
 /// A response to a client.
 #[derive(Debug, Clone)]
-pub(super) enum Answer {
+pub(super) enum ClientResponse {
     Accepted,
     State(JobState),
     NotFound,
@@ -73,18 +73,18 @@ pub(super) enum Answer {
 
 /// The next action of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Errand {
+pub(super) enum ClientAction {
     Submit,
-    Look,
+    PollStatus,
     Cancel,
     /// Checks whether the request with this number has timed out.
-    Check(u64),
+    CheckTimeout(u64),
 }
 
 /// A client and its job.
 #[derive(Debug)]
-pub(super) struct Client {
-    ticket: Ticket,
+pub(super) struct SimClient {
+    submission: JobSubmission,
     /// The number of copies in which the first submission is sent.
     copies: u64,
     cancels_after: Option<u64>,
@@ -94,18 +94,18 @@ pub(super) struct Client {
     /// Whether the client has stopped retrying.
     pub gave_up: bool,
     /// The number and action of the request that is awaiting a response.
-    waits: Option<(u64, Errand)>,
-    next: u64,
+    pending: Option<(u64, ClientAction)>,
+    next_request: u64,
 }
 
-impl Client {
-    pub fn new(number: usize, rng: &mut Rng, poison: u64, deadlines: u64) -> Self {
+impl SimClient {
+    pub fn new(number: usize, rng: &mut SeededRng, poison: u64, deadlines: u64) -> Self {
         let problem = rng.below(problems().len() as u64) as usize;
         let shards = problems()[problem].shards.len() as u64;
         let kind = if rng.chance(500) { PoisonKind::Kills } else { PoisonKind::Unreadable };
-        let poison = rng.chance(poison).then(|| Poison { shard: rng.below(shards) as u32, kind });
+        let poison = rng.chance(poison).then(|| PoisonShard { shard: rng.below(shards) as u32, kind });
         let key = (!rng.chance(100)).then(|| format!("key{number}"));
-        let ticket = Ticket {
+        let submission = JobSubmission {
             spec: JobSpec { problem, writes: rng.chance(300), poison },
             key,
             namespace: format!("n{}", rng.below(3)),
@@ -117,12 +117,12 @@ impl Client {
             copies: if rng.chance(300) { rng.between(2, 5) } else { 1 },
             cancels_after: rng.chance(120).then(|| rng.below(15 * SECOND)),
             cancelled: false,
-            ticket,
+            submission,
             job: None,
             ended: false,
             gave_up: false,
-            waits: None,
-            next: 1,
+            pending: None,
+            next_request: 1,
         }
     }
 
@@ -132,115 +132,119 @@ impl Client {
     }
 }
 
-impl World {
-    pub fn client_acts(&mut self, number: usize, errand: Errand) {
+impl SimWorld {
+    pub fn run_client_action(&mut self, number: usize, action: ClientAction) {
         let client = &mut self.clients[number];
         if client.is_done() {
             return;
         }
-        match errand {
-            Errand::Submit if client.job.is_none() => {
+        match action {
+            ClientAction::Submit if client.job.is_none() => {
                 // Without an idempotency key, a duplicate submission would create a second job.
-                let copies = if client.ticket.key.is_some() { std::mem::replace(&mut client.copies, 1) } else { 1 };
-                let request = Request::Submit(client.ticket.clone());
+                let copies = if client.submission.key.is_some() { std::mem::replace(&mut client.copies, 1) } else { 1 };
+                let request = ClientRequest::Submit(client.submission.clone());
                 for copy in 0..copies {
                     if copy > 0 {
-                        self.counts.fault("duplicate submit");
+                        self.counts.record_fault("duplicate submit");
                     }
-                    self.request(number, request.clone(), errand);
+                    self.send_request(number, request.clone(), action);
                 }
             }
-            Errand::Look => {
+            ClientAction::PollStatus => {
                 if let Some(job) = client.job.clone() {
-                    self.request(number, Request::Show(job), errand);
+                    self.send_request(number, ClientRequest::Show(job), action);
                 }
             }
-            Errand::Cancel if !client.cancelled => {
+            ClientAction::Cancel if !client.cancelled => {
                 if let Some(job) = client.job.clone() {
-                    self.watch.book.cancelled(&job);
-                    self.counts.fault("cancel");
-                    self.request(number, Request::Cancel(job), errand);
+                    self.checker.reference.record_cancellation(&job);
+                    self.counts.record_fault("cancel");
+                    self.send_request(number, ClientRequest::Cancel(job), action);
                 }
             }
-            Errand::Check(asked) => self.check(number, asked),
-            Errand::Submit | Errand::Cancel => {}
+            ClientAction::CheckTimeout(request_number) => self.handle_timeout(number, request_number),
+            ClientAction::Submit | ClientAction::Cancel => {}
         }
     }
 
-    fn request(&mut self, client: usize, request: Request, errand: Errand) {
-        let number = self.clients[client].next;
-        self.clients[client].next += 1;
-        self.clients[client].waits = Some((number, errand));
+    fn send_request(&mut self, client: usize, request: ClientRequest, action: ClientAction) {
+        let number = self.clients[client].next_request;
+        self.clients[client].next_request += 1;
+        self.clients[client].pending = Some((number, action));
         if self.coordinator.serving().is_some() {
             let at = self.now + self.network.delay();
-            self.agenda.push(at, self.coordinator.owner(), Happening::Request { client, number, request });
+            self.queue.push(at, self.coordinator.owner(), SimEvent::Request { client, number, request });
         }
-        let patience = 4 * SECOND + self.network.rng.below(2 * SECOND);
-        self.agenda.push(self.now + patience, Owner::Nature, Happening::Client(client, Errand::Check(number)));
+        let timeout = 4 * SECOND + self.network.rng.below(2 * SECOND);
+        self.queue.push(
+            self.now + timeout,
+            EventOwner::Environment,
+            SimEvent::Client(client, ClientAction::CheckTimeout(number)),
+        );
     }
 
     /// Retries a request that has had no response, if it is safe to repeat.
-    fn check(&mut self, number: usize, asked: u64) {
+    fn handle_timeout(&mut self, number: usize, request_number: u64) {
         let client = &mut self.clients[number];
-        let Some((_, errand)) = client.waits.filter(|(waited, _)| *waited == asked) else { return };
-        client.waits = None;
-        if errand == Errand::Submit && client.ticket.key.is_none() {
+        let Some((_, action)) = client.pending.filter(|(pending_number, _)| *pending_number == request_number) else { return };
+        client.pending = None;
+        if action == ClientAction::Submit && client.submission.key.is_none() {
             // Without an idempotency key, a retry might create a second job.
             client.gave_up = true;
             return;
         }
-        self.client_acts(number, errand);
+        self.run_client_action(number, action);
     }
 
-    pub fn client_hears(&mut self, number: usize, asked: u64, job: Option<JobId>, answer: Answer) {
+    pub fn handle_client_response(&mut self, number: usize, request_number: u64, job: Option<JobId>, response: ClientResponse) {
         let client = &mut self.clients[number];
-        let expected = client.waits.filter(|(waited, _)| *waited == asked).map(|(_, errand)| errand);
+        let expected = client.pending.filter(|(pending_number, _)| *pending_number == request_number).map(|(_, action)| action);
         if expected.is_some() {
-            client.waits = None;
+            client.pending = None;
         }
-        match answer {
-            Answer::Accepted => self.accepted(number, job),
-            Answer::State(state) => self.saw(number, job, state, expected.is_some()),
-            Answer::NotFound => {
-                let fact = Fact::NotFound { job: job.as_ref() };
-                self.watch.see(&fact);
+        match response {
+            ClientResponse::Accepted => self.handle_job_accepted(number, job),
+            ClientResponse::State(state) => self.handle_job_state(number, job, state, expected.is_some()),
+            ClientResponse::NotFound => {
+                let fact = SimObservation::NotFound { job: job.as_ref() };
+                self.checker.observe(&fact);
             }
-            Answer::Done => {
+            ClientResponse::Done => {
                 client.cancelled = true;
-                self.agenda.push(self.now + SECOND, Owner::Nature, Happening::Client(number, Errand::Look));
+                self.queue.push(self.now + SECOND, EventOwner::Environment, SimEvent::Client(number, ClientAction::PollStatus));
             }
         }
     }
 
-    fn accepted(&mut self, number: usize, job: Option<JobId>) {
+    fn handle_job_accepted(&mut self, number: usize, job: Option<JobId>) {
         let Some(job) = job else { return };
         let client = &mut self.clients[number];
-        let key = client.ticket.key.clone();
+        let key = client.submission.key.clone();
         note!(self, "client {number} receives the job ID {job}");
-        self.watch.see(&Fact::Acknowledged { job: &job, key: key.as_deref() });
+        self.checker.observe(&SimObservation::Acknowledged { job: &job, key: key.as_deref() });
         let client = &mut self.clients[number];
         if client.job.is_none() {
             client.job = Some(job);
             let cancels = client.cancels_after;
-            self.agenda.push(self.now + SECOND, Owner::Nature, Happening::Client(number, Errand::Look));
+            self.queue.push(self.now + SECOND, EventOwner::Environment, SimEvent::Client(number, ClientAction::PollStatus));
             if let Some(after) = cancels {
-                self.agenda.push(self.now + after, Owner::Nature, Happening::Client(number, Errand::Cancel));
+                self.queue.push(self.now + after, EventOwner::Environment, SimEvent::Client(number, ClientAction::Cancel));
             }
         }
     }
 
-    fn saw(&mut self, number: usize, job: Option<JobId>, state: JobState, asked: bool) {
+    fn handle_job_state(&mut self, number: usize, job: Option<JobId>, state: JobState, was_polled: bool) {
         let Some(job) = job else { return };
         let client = &mut self.clients[number];
         if let JobState::Ended(outcome) = &state {
             let first = !std::mem::replace(&mut client.ended, true);
             if first {
-                self.counts.ended(outcome, client.ticket.spec.poison.is_some());
+                self.counts.record_outcome(outcome, client.submission.spec.poison.is_some());
                 note!(self, "client {number} sees that {job} has ended");
             }
-        } else if asked {
+        } else if was_polled {
             let at = self.now + SECOND + self.network.rng.below(500 * MS);
-            self.agenda.push(at, Owner::Nature, Happening::Client(number, Errand::Look));
+            self.queue.push(at, EventOwner::Environment, SimEvent::Client(number, ClientAction::PollStatus));
         }
     }
 }

@@ -7,20 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sheaf_cluster::{
-    Durable, Engine, Entry, Event, JobId, JobState, Millis, Options, Outcome, Pointer, Reply as LogReply, Stage, WorkerId,
+    CheckpointLocation, ClusterLogEntry, JobId, JobOutcome, JobState, LogEntryReply as LogReply, Millis, ReplicatedState,
+    SchedulerEvent, SchedulerStateMachine, SchedulingOptions, StageId, WorkerId,
 };
 
-use super::agenda::{Happening, MS, Mend, Owner, SECOND};
-use super::clients::{Answer, Request, Ticket};
-use super::disk::Disk;
-use super::driver::Driver;
+use super::clients::{ClientRequest, ClientResponse, JobSubmission};
+use super::disk::SimLogDisk;
+use super::driver::SimDriver;
 use super::event_loop::StageEntry;
-use super::invariants::Fact;
-use super::lines;
-use super::mind::Mind;
-use super::mutation::Mutation;
-use super::network::{Ask, Call, Reply, Up};
-use super::world::World;
+use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
+use super::invariants::SimObservation;
+use super::mutation::SimMutation;
+use super::network::{CallRequest, CallResponse, WorkerCall, WorkerFrame};
+use super::scheduler::SchedulerUnderTest;
+use super::trace_format;
+use super::world::SimWorld;
 
 /// The time between ticks of the event loop.
 pub(super) const TICK: u64 = 100 * MS;
@@ -28,81 +29,81 @@ pub(super) const TICK: u64 = 100 * MS;
 /// The action to take when a log write, an object store operation or a delay has finished. It replaces an `await` in
 /// the real coordinator.
 #[derive(Debug, Clone)]
-pub(super) enum Then {
+pub(super) enum Continuation {
     /// The new term is committed: start leading.
     Lead,
     /// The job specification is stored: propose the job to the log.
-    SpecStored { client: usize, number: u64, ticket: Ticket },
+    SpecStored { client: usize, number: u64, submission: JobSubmission },
     /// The job is in the log: queue it and respond to the client.
-    Submitted { client: usize, number: u64, ticket: Ticket },
+    Submitted { client: usize, number: u64, submission: JobSubmission },
     /// The cancellation request is in the log.
     Cancelled { client: usize, number: u64, job: JobId },
     /// The scheduler has started a job.
     StartDriver { job: JobId },
     /// The scheduler has failed or canceled a job.
-    StopDriver { job: JobId, outcome: Outcome },
+    StopDriver { job: JobId, outcome: JobOutcome },
     /// A driver continues.
-    Driver { job: JobId, life: u64 },
+    Driver { job: JobId, driver_id: u64 },
     /// A checkpoint's object is stored: propose its pointer.
-    StateStored { stage: Stage, life: u64, step: u64, state: Pointer },
+    StateStored { stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation },
     /// A checkpoint is committed.
-    Saved { stage: Stage, life: u64 },
+    CheckpointCommitted { stage: StageId, driver_id: u64 },
     /// The job's result is stored: log the end of the job.
-    ResultStored { job: JobId, outcome: Outcome },
+    ResultStored { job: JobId, outcome: JobOutcome },
     /// The end of the job is in the log.
-    Ended { job: JobId, outcome: Outcome },
+    Ended { job: JobId, outcome: JobOutcome },
 }
 
 /// The coordinator's machine, which outlives its processes.
 #[derive(Debug)]
-pub(super) struct Coordinator {
+pub(super) struct CoordinatorMachine {
     pub incarnation: u32,
-    pub process: Option<Leader>,
+    pub process: Option<CoordinatorProcess>,
     /// The events that are deferred while the process is suspended. `None` if it is not suspended.
-    pub backlog: Option<Vec<(Owner, Happening)>>,
+    pub backlog: Option<Vec<(EventOwner, SimEvent)>>,
     /// The offset of its clock, in milliseconds.
     pub skew: i64,
-    pub disk: Disk,
+    pub disk: SimLogDisk,
 }
 
 /// The in-memory state of a coordinator process, which is lost in a crash.
 #[derive(Debug, Default)]
-pub(super) struct Leader {
+pub(super) struct CoordinatorProcess {
     /// The scheduler state machine. It exists once the process is the leader.
-    pub mind: Option<Mind>,
-    pub durable: Durable,
-    proposed: Vec<(Entry, Then)>,
-    syncing: Vec<(Entry, Then)>,
+    pub scheduler: Option<SchedulerUnderTest>,
+    pub durable: ReplicatedState,
+    proposed: Vec<(ClusterLogEntry, Continuation)>,
+    syncing: Vec<(ClusterLogEntry, Continuation)>,
     pub next_worker: u64,
     pub sessions: BTreeMap<WorkerId, u64>,
-    pub stages: BTreeMap<Stage, StageEntry>,
-    pub drivers: BTreeMap<JobId, Driver>,
+    pub stages: BTreeMap<StageId, StageEntry>,
+    pub drivers: BTreeMap<JobId, SimDriver>,
     /// The jobs whose drivers have been started and not yet stopped.
-    pub stops: BTreeSet<JobId>,
+    pub stoppable_jobs: BTreeSet<JobId>,
     /// The ID of the most recently started driver. IDs distinguish the events of a stopped driver from those of its
     /// successor.
-    pub lives: u64,
+    pub last_driver_id: u64,
     /// The clients that are notified when a job ends.
     pub watchers: BTreeSet<(JobId, usize)>,
 }
 
-impl Coordinator {
-    pub fn new(disk: Disk) -> Self {
+impl CoordinatorMachine {
+    pub fn new(disk: SimLogDisk) -> Self {
         Self { incarnation: 0, process: None, backlog: None, skew: 0, disk }
     }
 
     /// Returns the incarnation number if the coordinator is accepting connections.
     pub fn serving(&self) -> Option<u32> {
-        self.process.as_ref().and_then(|leader| leader.mind.as_ref()).map(|_| self.incarnation)
+        self.process.as_ref().and_then(|leader| leader.scheduler.as_ref()).map(|_| self.incarnation)
     }
 
-    pub fn owner(&self) -> Owner {
-        Owner::Coordinator(self.incarnation)
+    pub fn owner(&self) -> EventOwner {
+        EventOwner::Coordinator(self.incarnation)
     }
 }
 
 /// Startup and shutdown.
-impl World {
+impl SimWorld {
     /// Returns the time on the leader's clock.
     pub fn clock(&self) -> Millis {
         Millis((1_700_000_000_000 + self.now as i64 / 1000 + self.coordinator.skew) as u64)
@@ -116,10 +117,10 @@ impl World {
         self.coordinator.backlog = None;
         let durable = self.coordinator.disk.recover();
         note!(self, "coordinator {} starts with {} jobs in its log", self.coordinator.incarnation, durable.jobs.len());
-        self.watch.see(&Fact::Recovered { durable: &durable });
-        self.coordinator.process = Some(Leader { durable, next_worker: 1, ..Leader::default() });
+        self.checker.observe(&SimObservation::Recovered { durable: &durable });
+        self.coordinator.process = Some(CoordinatorProcess { durable, next_worker: 1, ..CoordinatorProcess::default() });
         let now = self.clock();
-        self.propose(Entry::LeaderStarted { now }, Then::Lead);
+        self.propose(ClusterLogEntry::LeaderStarted { now }, Continuation::Lead);
     }
 
     /// Kills the process immediately. If `silent`, its connections are not reset.
@@ -131,66 +132,72 @@ impl World {
         self.coordinator.disk.crash();
         // Drop the queued scheduler events. The first one stays, because it is being processed.
         self.inbox.truncate(1);
-        let own = self.coordinator.owner();
+        let owner = self.coordinator.owner();
         let open: Vec<u64> =
-            self.network.connections.iter().filter(|(_, wire)| wire.coordinator == own).map(|(number, _)| *number).collect();
-        open.into_iter().for_each(|connection| self.hang_up(connection, false, silent));
+            self.network.connections.iter().filter(|(_, link)| link.coordinator == owner).map(|(number, _)| *number).collect();
+        open.into_iter().for_each(|connection| self.close_connection(connection, false, silent));
     }
 
-    pub fn leader(&mut self) -> Option<&mut Leader> {
+    pub fn leader(&mut self) -> Option<&mut CoordinatorProcess> {
         self.coordinator.process.as_mut()
     }
 
-    fn lead(&mut self) {
+    fn become_leader(&mut self) {
         let Some(leader) = self.coordinator.process.as_mut() else { return };
         let term = leader.durable.term;
-        let options = Options {
-            max_running_jobs: self.character.running_jobs,
-            heartbeat_timeout: Millis(self.character.worker_timeout / MS),
-            ..Options::default()
+        let options = SchedulingOptions {
+            max_running_jobs: self.profile.running_jobs,
+            heartbeat_timeout: Millis(self.profile.worker_timeout / MS),
+            ..SchedulingOptions::default()
         };
-        leader.mind = Some(Mind::new(Engine::new(options, term), self.mutation));
+        leader.scheduler = Some(SchedulerUnderTest::new(SchedulerStateMachine::new(options, term), self.mutation));
         note!(self, "coordinator {} leads in term {term}", self.coordinator.incarnation);
-        self.watch.see(&Fact::Leads { term });
+        self.checker.observe(&SimObservation::BecameLeader { term });
         // Requeue the unfinished jobs: the running ones first, then by submission time.
         let mut jobs: Vec<_> = leader.durable.jobs.iter().filter(|(_, record)| !record.has_ended()).collect();
         jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
         let mut events = Vec::new();
         for (job, record) in jobs {
             let (namespace, priority, submitted) = (record.namespace.clone(), record.priority, record.submitted);
-            events.push(Event::JobQueued { job: job.clone(), namespace, priority, deadline: record.deadline, submitted });
+            events.push(SchedulerEvent::JobQueued {
+                job: job.clone(),
+                namespace,
+                priority,
+                deadline: record.deadline,
+                submitted,
+            });
             if record.cancel_requested {
-                events.push(Event::CancelRequested { job: job.clone() });
+                events.push(SchedulerEvent::CancelRequested { job: job.clone() });
             }
         }
-        events.into_iter().for_each(|event| self.tell_engine(event, None));
+        events.into_iter().for_each(|event| self.send_to_scheduler(event, None));
         let owner = self.coordinator.owner();
-        self.agenda.push(self.now + TICK, owner, Happening::Tick);
+        self.queue.push(self.now + TICK, owner, SimEvent::Tick);
     }
 
     pub fn tick(&mut self) {
-        self.tell_engine(Event::Tick, None);
+        self.send_to_scheduler(SchedulerEvent::Tick, None);
         let owner = self.coordinator.owner();
-        self.agenda.push(self.now + TICK, owner, Happening::Tick);
+        self.queue.push(self.now + TICK, owner, SimEvent::Tick);
     }
 }
 
 /// The replicated log.
-impl World {
-    pub fn propose(&mut self, entry: Entry, then: Then) {
-        let early = self.mutation == Some(Mutation::AnswersBeforeSync);
+impl SimWorld {
+    pub fn propose(&mut self, entry: ClusterLogEntry, continuation: Continuation) {
+        let respond_early = self.mutation == Some(SimMutation::AcknowledgeBeforeSync);
         let Some(leader) = self.coordinator.process.as_mut() else { return };
-        if early && matches!(entry, Entry::JobSubmitted { .. } | Entry::JobEnded { .. }) {
-            leader.proposed.push((entry.clone(), Then::Lead));
-            self.write();
-            return self.apply(entry, then);
+        if respond_early && matches!(entry, ClusterLogEntry::JobSubmitted { .. } | ClusterLogEntry::JobEnded { .. }) {
+            leader.proposed.push((entry.clone(), Continuation::Lead));
+            self.write_log_batch();
+            return self.apply_entry(entry, continuation);
         }
-        leader.proposed.push((entry, then));
-        self.write();
+        leader.proposed.push((entry, continuation));
+        self.write_log_batch();
     }
 
     /// Starts writing the proposed entries, unless a batch is already being synced.
-    fn write(&mut self) {
+    fn write_log_batch(&mut self) {
         let owner = self.coordinator.owner();
         let Some(leader) = self.coordinator.process.as_mut() else { return };
         if !leader.syncing.is_empty() || leader.proposed.is_empty() {
@@ -199,18 +206,18 @@ impl World {
         leader.syncing = std::mem::take(&mut leader.proposed);
         let batch = leader.syncing.iter().map(|(entry, _)| entry.clone()).collect();
         match self.coordinator.disk.write(batch) {
-            Some(delay) => self.agenda.push(self.now + delay, owner, Happening::Synced),
+            Some(delay) => self.queue.push(self.now + delay, owner, SimEvent::LogSynced),
             None => {
                 note!(self, "the log disk is full: the coordinator exits");
                 self.kill_coordinator(false);
-                let at = self.now + SECOND + self.chaos.below(SECOND);
-                self.agenda.push(at, Owner::Nature, Happening::Mend(Mend::Coordinator));
+                let at = self.now + SECOND + self.fault_rng.below(SECOND);
+                self.queue.push(at, EventOwner::Environment, SimEvent::Repair(FaultRepair::StartCoordinator));
             }
         }
     }
 
-    pub fn synced(&mut self) {
-        let early = self.mutation == Some(Mutation::AnswersBeforeSync);
+    pub fn handle_log_synced(&mut self) {
+        let respond_early = self.mutation == Some(SimMutation::AcknowledgeBeforeSync);
         let incarnation = self.coordinator.incarnation;
         let Some(leader) = self.coordinator.process.as_mut() else { return };
         let batch = std::mem::take(&mut leader.syncing);
@@ -218,191 +225,202 @@ impl World {
         for (entry, _) in &batch {
             after.apply(entry.clone());
         }
-        self.coordinator.disk.synced(&after);
-        for (entry, then) in batch {
-            let applied = early && matches!(entry, Entry::JobSubmitted { .. } | Entry::JobEnded { .. });
+        self.coordinator.disk.mark_synced(&after);
+        for (entry, continuation) in batch {
+            let applied =
+                respond_early && matches!(entry, ClusterLogEntry::JobSubmitted { .. } | ClusterLogEntry::JobEnded { .. });
             if !applied {
-                self.apply(entry, then);
+                self.apply_entry(entry, continuation);
             }
             // A continuation may crash the process.
             if self.coordinator.process.is_none() || self.coordinator.incarnation != incarnation {
                 return;
             }
         }
-        self.write();
+        self.write_log_batch();
     }
 
-    fn apply(&mut self, entry: Entry, then: Then) {
+    fn apply_entry(&mut self, entry: ClusterLogEntry, continuation: Continuation) {
         let mutation = self.mutation;
         let Some(leader) = self.coordinator.process.as_mut() else { return };
-        let reply = leader.durable.apply(mutate(mutation, entry.clone()));
-        if mutation == Some(Mutation::KeepsItsTerm) && leader.durable.term.0 > 1 {
+        let reply = leader.durable.apply(mutate_entry(mutation, entry.clone()));
+        if mutation == Some(SimMutation::ReuseTerm) && leader.durable.term.0 > 1 {
             leader.durable.term.0 = 1;
         }
-        note!(self, "log: {} -> {}", lines::entry(&entry), lines::reply(&reply));
-        self.watch.see(&Fact::Applied { entry: &entry, reply: &reply, durable: &leader.durable });
-        self.go_on(then, Some(reply));
+        note!(self, "log: {} -> {}", trace_format::format_entry(&entry), trace_format::format_reply(&reply));
+        self.checker.observe(&SimObservation::Applied { entry: &entry, reply: &reply, durable: &leader.durable });
+        self.run_continuation(continuation, Some(reply));
     }
 
     /// Runs a continuation. `reply` is the result of applying the log entry that it waited for, if any.
-    pub fn go_on(&mut self, then: Then, reply: Option<LogReply>) {
-        match then {
-            Then::Lead => self.lead(),
-            Then::SpecStored { client, number, ticket } => self.spec_stored(client, number, ticket),
-            Then::Submitted { client, number, ticket } => self.submitted(client, number, ticket, reply),
-            Then::Cancelled { client, number, job } => {
-                self.tell_engine(Event::CancelRequested { job: job.clone() }, None);
-                self.answer(client, number, Some(job), Answer::Done);
+    pub fn run_continuation(&mut self, continuation: Continuation, reply: Option<LogReply>) {
+        match continuation {
+            Continuation::Lead => self.become_leader(),
+            Continuation::SpecStored { client, number, submission } => self.propose_job(client, number, submission),
+            Continuation::Submitted { client, number, submission } => self.handle_job_logged(client, number, submission, reply),
+            Continuation::Cancelled { client, number, job } => {
+                self.send_to_scheduler(SchedulerEvent::CancelRequested { job: job.clone() }, None);
+                self.send_response(client, number, Some(job), ClientResponse::Done);
             }
-            Then::StartDriver { job } => self.start_driver(job),
-            Then::StopDriver { job, outcome } => self.stop_driver(job, outcome),
-            Then::Driver { job, life } => self.driver_goes_on(&job, life, reply),
-            Then::StateStored { stage, life, step, state } => self.state_stored(stage, life, step, state),
-            Then::Saved { stage, life } => self.saved(&stage, life, reply),
-            Then::ResultStored { job, outcome } => self.log_end(job, outcome),
-            Then::Ended { job, outcome } => self.ended(job, outcome, reply),
+            Continuation::StartDriver { job } => self.start_driver(job),
+            Continuation::StopDriver { job, outcome } => self.stop_driver(job, outcome),
+            Continuation::Driver { job, driver_id } => self.advance_driver(&job, driver_id, reply),
+            Continuation::StateStored { stage, driver_id, step, state } => self.propose_checkpoint(stage, driver_id, step, state),
+            Continuation::CheckpointCommitted { stage, driver_id } => self.handle_checkpoint_committed(&stage, driver_id, reply),
+            Continuation::ResultStored { job, outcome } => self.log_end(job, outcome),
+            Continuation::Ended { job, outcome } => self.handle_end_logged(job, outcome, reply),
         }
     }
 
     /// Runs a continuation after the delay of an object store operation.
-    pub fn after_store(&mut self, then: Then) {
+    pub fn after_store(&mut self, continuation: Continuation) {
         let at = self.now + self.store.delay();
-        self.agenda.push(at, self.coordinator.owner(), Happening::Done(then));
+        self.queue.push(at, self.coordinator.owner(), SimEvent::Continue(continuation));
     }
 }
 
 /// The gRPC services.
-impl World {
-    pub fn coordinator_hears(&mut self, connection: u64, frame: Up) {
-        let Some(wire) = self.network.connections.get(&connection) else { return };
-        let machine = wire.machine;
-        match (wire.id, frame) {
-            (None, Up::Hello { threads }) => self.joined(connection, machine, threads),
-            (Some(worker), Up::Heartbeat) => self.tell_engine(Event::Heartbeat { worker }, None),
-            (Some(worker), Up::Leaving) => self.tell_engine(Event::DrainRequested { worker }, None),
-            (Some(worker), Up::Prepared { stage, token }) => {
-                self.tell_engine(Event::Prepared { worker, stage, token }, None);
+impl SimWorld {
+    pub fn handle_worker_frame(&mut self, connection: u64, frame: WorkerFrame) {
+        let Some(link) = self.network.connections.get(&connection) else { return };
+        let machine = link.machine;
+        match (link.id, frame) {
+            (None, WorkerFrame::Hello { threads }) => self.handle_worker_hello(connection, machine, threads),
+            (Some(worker), WorkerFrame::Heartbeat) => self.send_to_scheduler(SchedulerEvent::Heartbeat { worker }, None),
+            (Some(worker), WorkerFrame::Draining) => self.send_to_scheduler(SchedulerEvent::DrainRequested { worker }, None),
+            (Some(worker), WorkerFrame::Prepared { stage, token }) => {
+                self.send_to_scheduler(SchedulerEvent::Prepared { worker, stage, token }, None);
             }
-            (Some(worker), Up::Failed { stage, token, shard, message }) => {
-                self.tell_engine(Event::ShardFailed { worker, stage, token, shard, retry: true, own: false, message }, None);
+            (Some(worker), WorkerFrame::Failed { stage, token, shard, message }) => {
+                self.send_to_scheduler(
+                    SchedulerEvent::ShardFailed { worker, stage, token, shard, retry: true, is_worker_local: false, message },
+                    None,
+                );
             }
-            (Some(worker), Up::Returned { stage, token, shards }) => {
-                self.tell_engine(Event::ShardsReturned { worker, stage, token, ranges: shards }, None);
+            (Some(worker), WorkerFrame::Returned { stage, token, shards }) => {
+                self.send_to_scheduler(SchedulerEvent::ShardsReturned { worker, stage, token, ranges: shards }, None);
             }
-            (id, frame) => self.violated("protocol", format!("worker {id:?} sent the unexpected frame {frame:?}")),
+            (id, frame) => self.report_violation("protocol", format!("worker {id:?} sent the unexpected frame {frame:?}")),
         }
     }
 
-    fn joined(&mut self, connection: u64, machine: usize, threads: u32) {
+    fn handle_worker_hello(&mut self, connection: u64, machine: usize, threads: u32) {
         let Some(leader) = self.coordinator.process.as_mut() else { return };
         let worker = WorkerId(leader.next_worker);
         leader.next_worker += 1;
         leader.sessions.insert(worker, connection);
-        if let Some(wire) = self.network.connections.get_mut(&connection) {
-            wire.id = Some(worker);
+        if let Some(link) = self.network.connections.get_mut(&connection) {
+            link.id = Some(worker);
         }
         note!(self, "machine {machine} joins as worker {worker}");
-        self.send_down(connection, super::network::Down::Welcome { worker });
-        self.tell_engine(Event::WorkerJoined { worker, threads }, None);
+        self.send_down(connection, super::network::CoordinatorFrame::Welcome { worker });
+        self.send_to_scheduler(SchedulerEvent::WorkerJoined { worker, threads }, None);
     }
 
-    pub fn stream_broke(&mut self, connection: u64) {
-        let id = self.network.connections.get(&connection).and_then(|wire| wire.id);
-        self.hang_up(connection, false, false);
+    pub fn handle_stream_closed(&mut self, connection: u64) {
+        let id = self.network.connections.get(&connection).and_then(|link| link.id);
+        self.close_connection(connection, false, false);
         let (Some(worker), Some(leader)) = (id, self.coordinator.process.as_mut()) else { return };
         leader.sessions.remove(&worker);
-        self.tell_engine(Event::WorkerLost { worker, reason: "its control stream broke".to_owned() }, None);
+        self.send_to_scheduler(SchedulerEvent::WorkerLost { worker, reason: "its control stream broke".to_owned() }, None);
     }
 
-    pub fn called(&mut self, call: Call) {
+    pub fn handle_worker_call(&mut self, call: WorkerCall) {
         if self.coordinator.serving().is_none() {
             return;
         }
-        match call.ask.clone() {
-            Ask::Document { work } => self.send_reply(&call, Reply::Document(work)),
-            Ask::Message { stage, step } => {
+        match call.request.clone() {
+            CallRequest::FetchStageSpec { work } => self.send_reply(&call, CallResponse::StageSpec(work)),
+            CallRequest::FetchStepInput { stage, step } => {
                 let entry = self.leader().and_then(|leader| leader.stages.get(&stage));
-                let message = entry.filter(|entry| entry.step == step).map(|entry| entry.message.clone());
-                self.send_reply(&call, Reply::Message(message));
+                let message = entry.filter(|entry| entry.step == step).map(|entry| entry.step_input.clone());
+                self.send_reply(&call, CallResponse::StepInput(message));
             }
-            Ask::Push(blocks) => {
-                self.blocks(blocks);
-                self.send_reply(&call, Reply::Pushed);
+            CallRequest::Push(blocks) => {
+                self.handle_blocks(blocks);
+                self.send_reply(&call, CallResponse::Pushed);
             }
         }
     }
 
-    pub fn requested(&mut self, client: usize, number: u64, request: Request) {
+    pub fn handle_client_request(&mut self, client: usize, number: u64, request: ClientRequest) {
         if self.coordinator.serving().is_none() {
             return;
         }
         match request {
-            Request::Submit(ticket) => {
-                let ticket = Ticket { accepted: self.clock(), ..ticket };
-                self.after_store(Then::SpecStored { client, number, ticket });
+            ClientRequest::Submit(submission) => {
+                let submission = JobSubmission { accepted: self.clock(), ..submission };
+                self.after_store(Continuation::SpecStored { client, number, submission });
             }
-            Request::Show(job) => {
+            ClientRequest::Show(job) => {
                 let Some(leader) = self.leader() else { return };
                 let state = leader.durable.jobs.get(&job).map(|record| record.state.clone());
                 leader.watchers.insert((job.clone(), client));
-                self.answer(client, number, Some(job), state.map_or(Answer::NotFound, Answer::State));
+                self.send_response(client, number, Some(job), state.map_or(ClientResponse::NotFound, ClientResponse::State));
             }
-            Request::Cancel(job) => {
+            ClientRequest::Cancel(job) => {
                 let now = self.clock();
                 let Some(record) = self.leader().and_then(|leader| leader.durable.jobs.get(&job)) else {
-                    return self.answer(client, number, Some(job), Answer::NotFound);
+                    return self.send_response(client, number, Some(job), ClientResponse::NotFound);
                 };
                 if record.has_ended() {
-                    return self.answer(client, number, Some(job), Answer::Done);
+                    return self.send_response(client, number, Some(job), ClientResponse::Done);
                 }
-                self.propose(Entry::CancelRequested { job: job.clone(), now }, Then::Cancelled { client, number, job });
+                self.propose(
+                    ClusterLogEntry::CancelRequested { job: job.clone(), now },
+                    Continuation::Cancelled { client, number, job },
+                );
             }
         }
     }
 
-    fn spec_stored(&mut self, client: usize, number: u64, ticket: Ticket) {
+    fn propose_job(&mut self, client: usize, number: u64, submission: JobSubmission) {
         let job = JobId(format!("J{:04}", self.next_job));
         self.next_job += 1;
-        let (accepted, key) = (ticket.accepted, ticket.key.clone());
-        self.watch.book.ordered(&job, ticket.spec.clone());
-        let entry = Entry::JobSubmitted {
+        let (accepted, key) = (submission.accepted, submission.key.clone());
+        self.checker.reference.record_submission(&job, submission.spec.clone());
+        let entry = ClusterLogEntry::JobSubmitted {
             job,
             key,
             spec: format!("client {client}"),
-            priority: ticket.priority,
-            namespace: ticket.namespace.clone(),
-            deadline: ticket.deadline_ms.map(|span| accepted.plus(Millis(span))),
+            priority: submission.priority,
+            namespace: submission.namespace.clone(),
+            deadline: submission.deadline_ms.map(|span| accepted.plus(Millis(span))),
             now: accepted,
         };
-        self.propose(entry, Then::Submitted { client, number, ticket });
+        self.propose(entry, Continuation::Submitted { client, number, submission });
     }
 
-    fn submitted(&mut self, client: usize, number: u64, ticket: Ticket, reply: Option<LogReply>) {
+    fn handle_job_logged(&mut self, client: usize, number: u64, submission: JobSubmission, reply: Option<LogReply>) {
         let Some(LogReply::Submitted { job, fresh }) = reply else {
-            return self.violated("protocol", format!("unexpected reply to a submission: {reply:?}"));
+            return self.report_violation("protocol", format!("unexpected reply to a submission: {reply:?}"));
         };
         if fresh {
-            let deadline = ticket.deadline_ms.map(|span| ticket.accepted.plus(Millis(span)));
-            let (namespace, priority, submitted) = (ticket.namespace, ticket.priority, ticket.accepted);
-            self.tell_engine(Event::JobQueued { job: job.clone(), namespace, priority, deadline, submitted }, None);
+            let deadline = submission.deadline_ms.map(|span| submission.accepted.plus(Millis(span)));
+            let (namespace, priority, submitted) = (submission.namespace, submission.priority, submission.accepted);
+            self.send_to_scheduler(
+                SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted },
+                None,
+            );
         }
-        self.answer(client, number, Some(job), Answer::Accepted);
+        self.send_response(client, number, Some(job), ClientResponse::Accepted);
     }
 
-    pub fn answer(&mut self, client: usize, number: u64, job: Option<JobId>, answer: Answer) {
-        if let (Some(job), Answer::State(state)) = (&job, &answer) {
-            self.watch.see(&Fact::Told { job, state });
+    pub fn send_response(&mut self, client: usize, number: u64, job: Option<JobId>, answer: ClientResponse) {
+        if let (Some(job), ClientResponse::State(state)) = (&job, &answer) {
+            self.checker.observe(&SimObservation::StateReported { job, state });
         }
         let at = self.now + self.network.delay();
-        self.agenda.push(at, Owner::Nature, Happening::Answer { client, number, job, answer });
+        self.queue.push(at, EventOwner::Environment, SimEvent::Response { client, number, job, response: answer });
     }
 }
 
-fn mutate(mutation: Option<Mutation>, entry: Entry) -> Entry {
+fn mutate_entry(mutation: Option<SimMutation>, entry: ClusterLogEntry) -> ClusterLogEntry {
     match (mutation, entry) {
-        (Some(Mutation::IgnoresKeys), Entry::JobSubmitted { job, key: _, spec, priority, namespace, deadline, now }) => {
-            Entry::JobSubmitted { job, key: None, spec, priority, namespace, deadline, now }
-        }
+        (
+            Some(SimMutation::IgnoreIdempotencyKeys),
+            ClusterLogEntry::JobSubmitted { job, key: _, spec, priority, namespace, deadline, now },
+        ) => ClusterLogEntry::JobSubmitted { job, key: None, spec, priority, namespace, deadline, now },
         (_, entry) => entry,
     }
 }

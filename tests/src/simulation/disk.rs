@@ -5,44 +5,44 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use sheaf_cluster::{Durable, Entry};
+use sheaf_cluster::{ClusterLogEntry, ReplicatedState};
 
-use super::agenda::MS;
-use super::rng::{FNV, Rng, fnv};
+use super::event_queue::MS;
+use super::rng::{FNV_OFFSET_BASIS, SeededRng, fnv};
 
 /// The number of entries between snapshots of the log.
 const SNAPSHOT_AFTER: usize = 50;
 
 /// The disk that holds the log.
 #[derive(Debug)]
-pub(super) struct Disk {
-    pub rng: Rng,
-    snapshot: Durable,
-    entries: Vec<Entry>,
+pub(super) struct SimLogDisk {
+    pub rng: SeededRng,
+    snapshot: ReplicatedState,
+    entries: Vec<ClusterLogEntry>,
     /// The entries that have been written but not synced.
-    unsynced: Vec<Entry>,
+    unsynced: Vec<ClusterLogEntry>,
     /// Whether writes fail for lack of space.
     pub full: bool,
     /// The factor by which syncs are slower than usual.
-    pub slow: u64,
+    pub slowdown: u64,
 }
 
-impl Disk {
-    pub fn new(rng: Rng) -> Self {
-        Self { rng, snapshot: Durable::default(), entries: Vec::new(), unsynced: Vec::new(), full: false, slow: 1 }
+impl SimLogDisk {
+    pub fn new(rng: SeededRng) -> Self {
+        Self { rng, snapshot: ReplicatedState::default(), entries: Vec::new(), unsynced: Vec::new(), full: false, slowdown: 1 }
     }
 
     /// Appends a batch. Returns the time until it is synced in microseconds, or `None` if the disk is full.
-    pub fn write(&mut self, batch: Vec<Entry>) -> Option<u64> {
+    pub fn write(&mut self, batch: Vec<ClusterLogEntry>) -> Option<u64> {
         if self.full {
             return None;
         }
         self.unsynced.extend(batch);
-        Some((200 + self.rng.below(3 * MS)) * self.slow)
+        Some((200 + self.rng.below(3 * MS)) * self.slowdown)
     }
 
     /// Marks all written entries as durable. `state` is the result of applying them.
-    pub fn synced(&mut self, state: &Durable) {
+    pub fn mark_synced(&mut self, state: &ReplicatedState) {
         self.entries.append(&mut self.unsynced);
         if self.entries.len() >= SNAPSHOT_AFTER {
             self.snapshot = state.clone();
@@ -52,13 +52,13 @@ impl Disk {
 
     /// Simulates a crash, which keeps a random prefix of the unsynced entries.
     pub fn crash(&mut self) {
-        let kept = self.rng.below(self.unsynced.len() as u64 + 1) as usize;
-        self.unsynced.truncate(kept);
+        let surviving = self.rng.below(self.unsynced.len() as u64 + 1) as usize;
+        self.unsynced.truncate(surviving);
         self.entries.append(&mut self.unsynced);
     }
 
     /// Returns the state that a new process recovers from the snapshot and the log.
-    pub fn recover(&self) -> Durable {
+    pub fn recover(&self) -> ReplicatedState {
         let mut state = self.snapshot.clone();
         for entry in &self.entries {
             state.apply(entry.clone());
@@ -69,21 +69,21 @@ impl Disk {
 
 /// A content-addressed object store.
 #[derive(Debug)]
-pub(super) struct Store {
-    pub rng: Rng,
+pub(super) struct SimObjectStore {
+    pub rng: SeededRng,
     objects: BTreeMap<String, Arc<Vec<u8>>>,
     /// The ID of the job that published each model version.
     pub versions: Vec<String>,
 }
 
-impl Store {
-    pub fn new(rng: Rng) -> Self {
+impl SimObjectStore {
+    pub fn new(rng: SeededRng) -> Self {
         Self { rng, objects: BTreeMap::new(), versions: Vec::new() }
     }
 
     /// Writes an object atomically and returns its hash.
     pub fn put(&mut self, bytes: Vec<u8>) -> String {
-        let hash = format!("{:016x}", fnv(FNV, &bytes));
+        let hash = format!("{:016x}", fnv(FNV_OFFSET_BASIS, &bytes));
         self.objects.insert(hash.clone(), Arc::new(bytes));
         hash
     }
@@ -91,11 +91,11 @@ impl Store {
     /// Returns an object, or `None` if it is missing or does not match its hash.
     pub fn get(&self, hash: &str) -> Option<Arc<Vec<u8>>> {
         let bytes = self.objects.get(hash)?;
-        (format!("{:016x}", fnv(FNV, bytes)) == hash).then(|| Arc::clone(bytes))
+        (format!("{:016x}", fnv(FNV_OFFSET_BASIS, bytes)) == hash).then(|| Arc::clone(bytes))
     }
 
     /// Corrupts an object by flipping one bit.
-    pub fn damage(&mut self, hash: &str) {
+    pub fn corrupt(&mut self, hash: &str) {
         if let Some(bytes) = self.objects.get_mut(hash) {
             let mut changed = bytes.to_vec();
             match changed.first_mut() {
@@ -113,8 +113,8 @@ impl Store {
 
     /// Publishes a model version for a job, unless it already has one. Returns the version number.
     pub fn publish(&mut self, job: &str) -> usize {
-        let known = self.versions.iter().position(|by| by == job);
-        known.unwrap_or_else(|| {
+        let existing = self.versions.iter().position(|publisher| publisher == job);
+        existing.unwrap_or_else(|| {
             self.versions.push(job.to_owned());
             self.versions.len() - 1
         })
@@ -131,15 +131,15 @@ mod tests {
     use super::*;
     use sheaf_cluster::{Millis, Term};
 
-    fn leader(now: u64) -> Entry {
-        Entry::LeaderStarted { now: Millis(now) }
+    fn leader(now: u64) -> ClusterLogEntry {
+        ClusterLogEntry::LeaderStarted { now: Millis(now) }
     }
 
     #[test]
-    fn what_was_synced_survives_and_the_rest_may() {
-        let mut disk = Disk::new(Rng::new(1, "disk"));
+    fn synced_entries_survive_a_crash() {
+        let mut disk = SimLogDisk::new(SeededRng::new(1, "disk"));
         assert!(disk.write(vec![leader(1)]).is_some());
-        disk.synced(&Durable::default());
+        disk.mark_synced(&ReplicatedState::default());
         assert!(disk.write(vec![leader(2), leader(3)]).is_some());
         disk.crash();
         assert!((1..=3).contains(&disk.recover().term.0));
@@ -148,24 +148,24 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_change_nothing() {
-        let mut disk = Disk::new(Rng::new(1, "disk"));
-        let mut state = Durable::default();
+    fn snapshots_preserve_the_recovered_state() {
+        let mut disk = SimLogDisk::new(SeededRng::new(1, "disk"));
+        let mut state = ReplicatedState::default();
         for now in 0..120 {
             assert!(disk.write(vec![leader(now)]).is_some());
             state.apply(leader(now));
-            disk.synced(&state);
+            disk.mark_synced(&state);
             assert_eq!(disk.recover(), state);
         }
         assert_eq!(state.term, Term(120));
     }
 
     #[test]
-    fn damage_is_seen() {
-        let mut store = Store::new(Rng::new(1, "store"));
+    fn corrupted_objects_are_detected() {
+        let mut store = SimObjectStore::new(SeededRng::new(1, "store"));
         let hash = store.put(vec![1, 2, 3]);
         assert!(store.get(&hash).is_some());
-        store.damage(&hash);
+        store.corrupt(&hash);
         assert!(store.get(&hash).is_none());
         assert_eq!((store.publish("a"), store.publish("b"), store.publish("a")), (0, 1, 0));
     }

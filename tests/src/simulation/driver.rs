@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{Entry, Event, JobId, Outcome, Pointer, Reply, Stage};
+use sheaf_cluster::{CheckpointLocation, ClusterLogEntry, JobId, JobOutcome, LogEntryReply, SchedulerEvent, StageId};
 
-use super::clients::{Answer, JobSpec};
-use super::coordinator::Then;
-use super::host::{Host, Resume};
-use super::invariants::Fact;
-use super::mutation::Mutation;
-use super::problem::Work;
-use super::rng::{FNV, fnv};
-use super::world::World;
+use super::aggregator::{ResumePoint, SimAggregator};
+use super::clients::{ClientResponse, JobSpec};
+use super::coordinator::Continuation;
+use super::invariants::SimObservation;
+use super::mutation::SimMutation;
+use super::problem::SimStageSpec;
+use super::rng::{FNV_OFFSET_BASIS, fnv};
+use super::world::SimWorld;
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
@@ -23,7 +23,7 @@ const PHASES: [&str; 5] = ["plan", "prepare", "profile", "train", "publish"];
 
 /// The operation that a driver is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum At {
+enum DriverState {
     /// Committing `JobStarted` to the log.
     Starting,
     /// Reading the job specification and the checkpoint from the store.
@@ -44,80 +44,80 @@ enum At {
 
 /// The state of one running job.
 #[derive(Debug)]
-pub(super) struct Driver {
-    life: u64,
+pub(super) struct SimDriver {
+    id: u64,
     spec: JobSpec,
-    at: At,
+    state: DriverState,
     phase: u32,
     journal: BTreeMap<u32, String>,
-    checkpoint: Option<(u32, Resume)>,
+    checkpoint: Option<(u32, ResumePoint)>,
     /// The hash of the current phase's result document.
     document: String,
-    stage: Option<Stage>,
+    stage: Option<StageId>,
     /// The results of the profile and train phases.
-    products: Vec<String>,
+    results: Vec<String>,
 }
 
-impl Driver {
-    fn work(&self) -> Option<Work> {
+impl SimDriver {
+    fn stage_spec(&self) -> Option<SimStageSpec> {
         let number = self.spec.problem;
         match PHASES.get(self.phase as usize).copied() {
-            Some("prepare") if self.spec.writes => Some(Work::Write(number)),
-            Some("prepare") => Some(Work::Count(number)),
-            Some("profile") => Some(Work::Profile(number)),
-            Some("train") => Some(Work::Train(number)),
+            Some("prepare") if self.spec.writes => Some(SimStageSpec::Write(number)),
+            Some("prepare") => Some(SimStageSpec::Count(number)),
+            Some("profile") => Some(SimStageSpec::Profile(number)),
+            Some("train") => Some(SimStageSpec::Train(number)),
             _ => None,
         }
     }
 
     /// Records the result of the current phase and advances to the next one.
-    fn leave(&mut self, document: String) {
+    fn finish_phase(&mut self, document: String) {
         if matches!(PHASES.get(self.phase as usize), Some(&"profile" | &"train")) {
-            self.products.push(document);
+            self.results.push(document);
         }
         self.phase += 1;
     }
 }
 
 /// Returns the result of a fault-free job on this problem.
-pub(super) fn expected(problem: usize) -> String {
+pub(super) fn expected_result(problem: usize) -> String {
     let problem = super::problem::problem(problem);
-    result_of(&[problem.profile.result.clone(), problem.train.result.clone()])
+    hash_results(&[problem.profile.result.clone(), problem.train.result.clone()])
 }
 
-fn result_of(products: &[String]) -> String {
-    format!("{:016x}", products.iter().fold(FNV, |hash, product| fnv(hash, product.as_bytes())))
+fn hash_results(results: &[String]) -> String {
+    format!("{:016x}", results.iter().fold(FNV_OFFSET_BASIS, |hash, product| fnv(hash, product.as_bytes())))
 }
 
-impl World {
+impl SimWorld {
     pub fn start_driver(&mut self, job: JobId) {
         let now = self.clock();
-        let Some(spec) = self.watch.book.spec(&job).cloned() else {
-            return self.violated("protocol", format!("{job} was started but never submitted"));
+        let Some(spec) = self.checker.reference.spec(&job).cloned() else {
+            return self.report_violation("protocol", format!("{job} was started but never submitted"));
         };
         let Some(leader) = self.leader() else { return };
-        leader.lives += 1;
-        let life = leader.lives;
-        leader.stops.insert(job.clone());
-        let driver = Driver {
-            life,
+        leader.last_driver_id += 1;
+        let driver_id = leader.last_driver_id;
+        leader.stoppable_jobs.insert(job.clone());
+        let driver = SimDriver {
+            id: driver_id,
             spec,
-            at: At::Starting,
+            state: DriverState::Starting,
             phase: 0,
             journal: BTreeMap::new(),
             checkpoint: None,
             document: String::new(),
             stage: None,
-            products: Vec::new(),
+            results: Vec::new(),
         };
         leader.drivers.insert(job.clone(), driver);
-        self.propose(Entry::JobStarted { job: job.clone(), now }, Then::Driver { job, life });
+        self.propose(ClusterLogEntry::JobStarted { job: job.clone(), now }, Continuation::Driver { job, driver_id });
     }
 
     /// Stops a driver and ends its job. It does nothing if the driver has just finished by itself.
-    pub fn stop_driver(&mut self, job: JobId, outcome: Outcome) {
+    pub fn stop_driver(&mut self, job: JobId, outcome: JobOutcome) {
         let Some(leader) = self.leader() else { return };
-        if !leader.stops.remove(&job) {
+        if !leader.stoppable_jobs.remove(&job) {
             return self.end_job(job, outcome);
         }
         if let Some(driver) = leader.drivers.remove(&job) {
@@ -128,47 +128,47 @@ impl World {
         }
     }
 
-    fn driver(&mut self, job: &JobId, life: u64) -> Option<&mut Driver> {
-        self.coordinator.process.as_mut()?.drivers.get_mut(job).filter(|driver| driver.life == life)
+    fn driver(&mut self, job: &JobId, driver_id: u64) -> Option<&mut SimDriver> {
+        self.coordinator.process.as_mut()?.drivers.get_mut(job).filter(|driver| driver.id == driver_id)
     }
 
     /// Advances a driver after the operation that it was waiting for has finished.
-    pub fn driver_goes_on(&mut self, job: &JobId, life: u64, reply: Option<Reply>) {
-        let Some(driver) = self.driver(job, life) else { return };
-        if let Some(Reply::Rejected(reason)) = reply {
+    pub fn advance_driver(&mut self, job: &JobId, driver_id: u64, reply: Option<LogEntryReply>) {
+        let Some(driver) = self.driver(job, driver_id) else { return };
+        if let Some(LogEntryReply::Rejected(reason)) = reply {
             return self.fail_driver(job.clone(), format!("the log rejected an entry: {reason}"));
         }
-        match driver.at {
-            At::Starting => {
-                driver.at = At::Loading;
-                self.after_store(Then::Driver { job: job.clone(), life });
+        match driver.state {
+            DriverState::Starting => {
+                driver.state = DriverState::Loading;
+                self.after_store(Continuation::Driver { job: job.clone(), driver_id });
             }
-            At::Loading => {
-                self.load(job, life);
-                self.enter_next(job, life);
+            DriverState::Loading => {
+                self.load_journal(job, driver_id);
+                self.enter_next_phase(job, driver_id);
             }
-            At::Replaying => self.replayed(job, life),
-            At::Entering => self.entered(job, life),
-            At::Staging => self.staged(job, life),
-            At::InStage => {}
-            At::Storing => {
-                driver.at = At::Finishing;
+            DriverState::Replaying => self.handle_phase_replayed(job, driver_id),
+            DriverState::Entering => self.handle_phase_entered(job, driver_id),
+            DriverState::Staging => self.start_stage(job, driver_id),
+            DriverState::InStage => {}
+            DriverState::Storing => {
+                driver.state = DriverState::Finishing;
                 let (number, document) = (driver.phase, driver.document.clone());
-                let entry = Entry::PhaseFinished { job: job.clone(), number, document, now: self.clock() };
-                self.propose(entry, Then::Driver { job: job.clone(), life });
+                let entry = ClusterLogEntry::PhaseFinished { job: job.clone(), number, document, now: self.clock() };
+                self.propose(entry, Continuation::Driver { job: job.clone(), driver_id });
             }
-            At::Finishing => {
+            DriverState::Finishing => {
                 let hash = driver.document.clone();
                 let document = self.store.get(&hash).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-                let Some(driver) = self.driver(job, life) else { return };
-                driver.leave(document.unwrap_or_default());
-                self.enter_next(job, life);
+                let Some(driver) = self.driver(job, driver_id) else { return };
+                driver.finish_phase(document.unwrap_or_default());
+                self.enter_next_phase(job, driver_id);
             }
         }
     }
 
     /// Loads the journal and the latest checkpoint. A checkpoint whose object is missing or corrupt is ignored.
-    fn load(&mut self, job: &JobId, life: u64) {
+    fn load_journal(&mut self, job: &JobId, driver_id: u64) {
         let Some(record) = self.coordinator.process.as_ref().and_then(|leader| leader.durable.jobs.get(job)) else { return };
         let finished =
             record.phases.iter().filter_map(|(number, phase)| Some((*number, phase.finished.as_ref()?.document.clone())));
@@ -176,59 +176,59 @@ impl World {
         let mut checkpoint = None;
         if let Some(saved) = record.checkpoints.values().next_back() {
             let state = match &saved.state {
-                Pointer::Inline(bytes) => Some(bytes.clone()),
-                Pointer::Object { hash, .. } => self.store.get(hash).map(|bytes| bytes.to_vec()),
+                CheckpointLocation::Inline(bytes) => Some(bytes.clone()),
+                CheckpointLocation::Object { hash, .. } => self.store.get(hash).map(|bytes| bytes.to_vec()),
             };
             match state {
-                Some(state) => checkpoint = Some((saved.stage, Resume { step: saved.step, state: Some(state) })),
+                Some(state) => checkpoint = Some((saved.stage, ResumePoint { step: saved.step, state: Some(state) })),
                 None => note!(self, "the checkpoint of {job} is corrupt: its phase restarts"),
             }
         }
         if checkpoint.is_some() {
             self.counts.resumed += 1;
         }
-        if let Some(driver) = self.driver(job, life) {
+        if let Some(driver) = self.driver(job, driver_id) {
             (driver.journal, driver.checkpoint) = (journal, checkpoint);
         }
     }
 
-    fn enter_next(&mut self, job: &JobId, life: u64) {
+    fn enter_next_phase(&mut self, job: &JobId, driver_id: u64) {
         let now = self.clock();
-        let Some(driver) = self.driver(job, life) else { return };
+        let Some(driver) = self.driver(job, driver_id) else { return };
         let number = driver.phase;
-        let Some(phase) = PHASES.get(number as usize) else { return self.finish(job, life) };
-        let then = Then::Driver { job: job.clone(), life };
+        let Some(phase) = PHASES.get(number as usize) else { return self.finish_job(job, driver_id) };
+        let continuation = Continuation::Driver { job: job.clone(), driver_id };
         if driver.journal.contains_key(&number) {
-            driver.at = At::Replaying;
-            return self.after_store(then);
+            driver.state = DriverState::Replaying;
+            return self.after_store(continuation);
         }
-        driver.at = At::Entering;
-        let entry = Entry::PhaseEntered { job: job.clone(), phase: (*phase).to_owned(), number, now };
-        self.propose(entry, then);
+        driver.state = DriverState::Entering;
+        let entry = ClusterLogEntry::PhaseEntered { job: job.clone(), phase: (*phase).to_owned(), number, now };
+        self.propose(entry, continuation);
     }
 
-    fn replayed(&mut self, job: &JobId, life: u64) {
-        let Some(driver) = self.driver(job, life) else { return };
+    fn handle_phase_replayed(&mut self, job: &JobId, driver_id: u64) {
+        let Some(driver) = self.driver(job, driver_id) else { return };
         let hash = driver.journal.get(&driver.phase).cloned().unwrap_or_default();
         let Some(bytes) = self.store.get(&hash) else {
-            return self.violated("protocol", format!("{job} points to document {hash}, which is not in the store"));
+            return self.report_violation("protocol", format!("{job} points to document {hash}, which is not in the store"));
         };
         let document = String::from_utf8_lossy(&bytes).into_owned();
-        if let Some(driver) = self.driver(job, life) {
-            driver.leave(document);
+        if let Some(driver) = self.driver(job, driver_id) {
+            driver.finish_phase(document);
         }
-        self.enter_next(job, life);
+        self.enter_next_phase(job, driver_id);
     }
 
-    fn entered(&mut self, job: &JobId, life: u64) {
-        let Some(driver) = self.driver(job, life) else { return };
-        if driver.work().is_some() {
-            driver.at = At::Staging;
-            return self.after_store(Then::Driver { job: job.clone(), life });
+    fn handle_phase_entered(&mut self, job: &JobId, driver_id: u64) {
+        let Some(driver) = self.driver(job, driver_id) else { return };
+        if driver.stage_spec().is_some() {
+            driver.state = DriverState::Staging;
+            return self.after_store(Continuation::Driver { job: job.clone(), driver_id });
         }
         let (name, problem) = (PHASES[driver.phase as usize], driver.spec.problem);
         let document = match name {
-            "publish" if self.mutation == Some(Mutation::PublishesTwice) => {
+            "publish" if self.mutation == Some(SimMutation::PublishTwice) => {
                 self.store.versions.push(job.0.clone());
                 format!("version {}", self.store.versions.len())
             }
@@ -236,74 +236,75 @@ impl World {
             _ => format!("problem {problem}"),
         };
         if name == "publish" {
-            self.watch.see(&Fact::Published { versions: &self.store.versions });
+            self.checker.observe(&SimObservation::Published { versions: &self.store.versions });
         }
-        self.store_document(job, life, document);
+        self.store_document(job, driver_id, document);
     }
 
-    fn store_document(&mut self, job: &JobId, life: u64, document: String) {
+    fn store_document(&mut self, job: &JobId, driver_id: u64, document: String) {
         let hash = self.store.put(document.into_bytes());
-        let Some(driver) = self.driver(job, life) else { return };
-        (driver.at, driver.document) = (At::Storing, hash);
-        self.after_store(Then::Driver { job: job.clone(), life });
+        let Some(driver) = self.driver(job, driver_id) else { return };
+        (driver.state, driver.document) = (DriverState::Storing, hash);
+        self.after_store(Continuation::Driver { job: job.clone(), driver_id });
     }
 
-    fn staged(&mut self, job: &JobId, life: u64) {
-        let Some(driver) = self.driver(job, life) else { return };
-        let Some(work) = driver.work() else { return };
+    fn start_stage(&mut self, job: &JobId, driver_id: u64) {
+        let Some(driver) = self.driver(job, driver_id) else { return };
+        let Some(work) = driver.stage_spec() else { return };
         let number = driver.phase * STAGES_PER_PHASE;
         let resume = driver.checkpoint.take_if(|(stage, _)| *stage == number).map(|(_, resume)| resume);
-        let stage = Stage { job: job.clone(), number };
-        driver.at = At::InStage;
+        let stage = StageId { job: job.clone(), number };
+        driver.state = DriverState::InStage;
         driver.stage = Some(stage.clone());
-        match Host::new(work, resume.unwrap_or_default()) {
-            Ok(host) => self.open_stage(stage, work, host, life, matches!(work, Work::Train(_))),
+        match SimAggregator::new(work, resume.unwrap_or_default()) {
+            Ok(aggregator) => self.open_stage(stage, work, aggregator, driver_id, matches!(work, SimStageSpec::Train(_))),
             Err(error) => self.fail_driver(job.clone(), error.to_string()),
         }
     }
 
     /// Stores the result of a finished stage.
-    pub fn stage_gave(&mut self, job: &JobId, life: u64, product: String) {
-        let Some(driver) = self.driver(job, life) else { return };
+    pub fn handle_stage_result(&mut self, job: &JobId, driver_id: u64, result: String) {
+        let Some(driver) = self.driver(job, driver_id) else { return };
         driver.stage = None;
-        self.store_document(job, life, product);
+        self.store_document(job, driver_id, result);
     }
 
     /// Stores the job's result after the last phase. From here on, the driver can no longer be stopped.
-    fn finish(&mut self, job: &JobId, life: u64) {
-        let Some(driver) = self.leader().and_then(|leader| leader.drivers.remove(job)).filter(|driver| driver.life == life)
+    fn finish_job(&mut self, job: &JobId, driver_id: u64) {
+        let Some(driver) = self.leader().and_then(|leader| leader.drivers.remove(job)).filter(|driver| driver.id == driver_id)
         else {
             return;
         };
-        let result = result_of(&driver.products);
+        let result = hash_results(&driver.results);
         self.store.put(result.clone().into_bytes());
-        self.after_store(Then::ResultStored { job: job.clone(), outcome: Outcome::Succeeded { result } });
+        self.after_store(Continuation::ResultStored { job: job.clone(), outcome: JobOutcome::Succeeded { result } });
     }
 
-    fn end_job(&mut self, job: JobId, outcome: Outcome) {
+    fn end_job(&mut self, job: JobId, outcome: JobOutcome) {
         self.log_end(job, outcome);
     }
 
-    pub fn log_end(&mut self, job: JobId, outcome: Outcome) {
-        let entry = Entry::JobEnded { job: job.clone(), outcome: outcome.clone(), now: self.clock() };
-        self.propose(entry, Then::Ended { job, outcome });
+    pub fn log_end(&mut self, job: JobId, outcome: JobOutcome) {
+        let entry = ClusterLogEntry::JobEnded { job: job.clone(), outcome: outcome.clone(), now: self.clock() };
+        self.propose(entry, Continuation::Ended { job, outcome });
     }
 
     /// Notifies the scheduler and the watching clients after the end of a job has been committed.
-    pub fn ended(&mut self, job: JobId, outcome: Outcome, reply: Option<Reply>) {
-        if let Some(Reply::Rejected(reason)) = reply {
-            return self.violated("protocol", format!("the end of {job} was rejected: {reason}"));
+    pub fn handle_end_logged(&mut self, job: JobId, outcome: JobOutcome, reply: Option<LogEntryReply>) {
+        if let Some(LogEntryReply::Rejected(reason)) = reply {
+            return self.report_violation("protocol", format!("the end of {job} was rejected: {reason}"));
         }
-        self.tell_engine(Event::JobEnded { job: job.clone() }, None);
-        self.tell_watchers(&job, &outcome);
+        self.send_to_scheduler(SchedulerEvent::JobEnded { job: job.clone() }, None);
+        self.notify_watchers(&job, &outcome);
     }
 
-    pub fn tell_watchers(&mut self, job: &JobId, outcome: &Outcome) {
+    pub fn notify_watchers(&mut self, job: &JobId, outcome: &JobOutcome) {
         let Some(leader) = self.leader() else { return };
-        let watching: Vec<usize> = leader.watchers.iter().filter(|(of, _)| of == job).map(|(_, client)| *client).collect();
+        let watching: Vec<usize> =
+            leader.watchers.iter().filter(|(watched_job, _)| watched_job == job).map(|(_, client)| *client).collect();
         for client in watching {
             let state = sheaf_cluster::JobState::Ended(outcome.clone());
-            self.answer(client, 0, Some(job.clone()), Answer::State(state));
+            self.send_response(client, 0, Some(job.clone()), ClientResponse::State(state));
         }
     }
 }

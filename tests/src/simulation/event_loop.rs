@@ -5,18 +5,21 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::durable::INLINE_LIMIT;
-use sheaf_cluster::{Command, Entry, Event, FailKind, JobId, Outcome, Pointer, Reply, Stage, StagePlan, Step, Token, WorkerId};
+use sheaf_cluster::durable::MAX_INLINE_CHECKPOINT_BYTES;
+use sheaf_cluster::{
+    CheckpointLocation, ClusterLogEntry, FailKind, FencingToken, JobId, JobOutcome, LogEntryReply, SchedulerCommand,
+    SchedulerEvent, StageId, StagePlan, Step, WorkerId,
+};
 
-use super::agenda::{Happening, SECOND};
-use super::coordinator::Then;
-use super::host::{Host, Order};
-use super::invariants::Fact;
-use super::lines;
-use super::mutation::Mutation;
-use super::network::{Blocks, Down};
-use super::problem::{Payload, Work, digest};
-use super::world::World;
+use super::aggregator::{AggregatorCommand, SimAggregator};
+use super::coordinator::Continuation;
+use super::event_queue::{SECOND, SimEvent};
+use super::invariants::SimObservation;
+use super::mutation::SimMutation;
+use super::network::{BlockBatch, CoordinatorFrame};
+use super::problem::{BlockPayload, SimStageSpec, digest};
+use super::trace_format;
+use super::world::SimWorld;
 
 /// The minimum time between checkpoints.
 const CHECKPOINT_EVERY: u64 = 5 * SECOND;
@@ -24,34 +27,34 @@ const CHECKPOINT_EVERY: u64 = 5 * SECOND;
 /// The event loop's state for an open stage.
 #[derive(Debug)]
 pub(super) struct StageEntry {
-    pub work: Work,
+    pub spec: SimStageSpec,
     pub step: Step,
-    pub message: Arc<Vec<u8>>,
+    pub step_input: Arc<Vec<u8>>,
     /// The ID of the driver that opened the stage.
-    pub life: u64,
-    pub host: Host,
+    pub driver_id: u64,
+    pub aggregator: SimAggregator,
     /// The checkpoint writer, if the stage has checkpoints.
-    pub saver: Option<Saver>,
+    pub checkpointer: Option<SimCheckpointer>,
 }
 
 /// The state of the driver's task that writes checkpoints.
 #[derive(Debug)]
-pub(super) struct Saver {
-    last: u64,
+pub(super) struct SimCheckpointer {
+    last_saved_at: u64,
     busy: bool,
     states: VecDeque<(u64, Vec<u8>)>,
 }
 
-impl Saver {
+impl SimCheckpointer {
     pub fn new(now: u64) -> Self {
-        Self { last: now, busy: false, states: VecDeque::new() }
+        Self { last_saved_at: now, busy: false, states: VecDeque::new() }
     }
 }
 
-impl World {
+impl SimWorld {
     /// Queues an event for the scheduler and processes the queue. Every event and command passes through the invariant
     /// checker.
-    pub fn tell_engine(&mut self, event: Event, payload: Option<(WorkerId, Payload)>) {
+    pub fn send_to_scheduler(&mut self, event: SchedulerEvent, payload: Option<(WorkerId, BlockPayload)>) {
         self.inbox.push_back((event, payload));
         if self.inbox.len() > 1 {
             // This call is nested in the execution of a command. The outer call processes the event after the remaining
@@ -59,202 +62,220 @@ impl World {
             return;
         }
         while let Some((event, payload)) = self.inbox.front().cloned() {
-            self.decide(event, payload);
+            self.process_event(event, payload);
             self.inbox.pop_front();
         }
     }
 
-    fn decide(&mut self, event: Event, mut payload: Option<(WorkerId, Payload)>) {
+    fn process_event(&mut self, event: SchedulerEvent, mut payload: Option<(WorkerId, BlockPayload)>) {
         let now = self.clock();
-        let Some(mind) = self.coordinator.process.as_mut().and_then(|leader| leader.mind.as_mut()) else { return };
-        self.counts.decisions += 1;
-        if !matches!(event, Event::Tick | Event::Heartbeat { .. } | Event::BlockArrived { .. }) {
-            note!(self, "event: {}", lines::event(&event));
+        let Some(scheduler) = self.coordinator.process.as_mut().and_then(|leader| leader.scheduler.as_mut()) else { return };
+        self.counts.scheduler_events += 1;
+        if !matches!(event, SchedulerEvent::Tick | SchedulerEvent::Heartbeat { .. } | SchedulerEvent::BlockArrived { .. }) {
+            note!(self, "event: {}", trace_format::format_event(&event));
         }
-        self.watch.see(&Fact::Event { event: &event, now });
-        let commands = mind.handle(event.clone(), now);
+        self.checker.observe(&SimObservation::Event { event: &event, now });
+        let commands = scheduler.handle(event.clone(), now);
         let incarnation = self.coordinator.incarnation;
         for command in commands {
-            self.watch.see(&Fact::Command { event: &event, command: &command });
-            note!(self, "command: {}", lines::command(&command));
+            self.checker.observe(&SimObservation::Command { event: &event, command: &command });
+            note!(self, "command: {}", trace_format::format_command(&command));
             self.execute(command, &mut payload);
             if self.coordinator.process.is_none() || self.coordinator.incarnation != incarnation {
                 return;
             }
         }
-        if let Some(mind) = self.coordinator.process.as_ref().and_then(|leader| leader.mind.as_ref()) {
-            self.watch.see(&Fact::Settled { engine: &mind.engine });
+        if let Some(scheduler) = self.coordinator.process.as_ref().and_then(|leader| leader.scheduler.as_ref()) {
+            self.checker.observe(&SimObservation::Settled { engine: &scheduler.engine });
         }
     }
 
-    fn execute(&mut self, command: Command, payload: &mut Option<(WorkerId, Payload)>) {
+    fn execute(&mut self, command: SchedulerCommand, payload: &mut Option<(WorkerId, BlockPayload)>) {
         match command {
-            Command::StartJob { job } => self.order_driver(Then::StartDriver { job }),
-            Command::FailJob { job, kind, message, .. } => {
-                if self.mutation == Some(Mutation::TellsTooEarly) {
-                    self.tell_watchers(&job, &Outcome::Cancelled);
+            SchedulerCommand::StartJob { job } => self.send_to_drivers(Continuation::StartDriver { job }),
+            SchedulerCommand::FailJob { job, kind, message, .. } => {
+                if self.mutation == Some(SimMutation::NotifyBeforeCommit) {
+                    self.notify_watchers(&job, &JobOutcome::Cancelled);
                 }
-                let outcome = Outcome::Failed { kind, message, result: None };
-                self.order_driver(Then::StopDriver { job, outcome });
+                let outcome = JobOutcome::Failed { kind, message, result: None };
+                self.send_to_drivers(Continuation::StopDriver { job, outcome });
             }
-            Command::CancelJob { job } => self.order_driver(Then::StopDriver { job, outcome: Outcome::Cancelled }),
-            Command::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::CancelJob { job } => {
+                self.send_to_drivers(Continuation::StopDriver { job, outcome: JobOutcome::Cancelled })
+            }
+            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
                 let Some(entry) = self.leader().and_then(|leader| leader.stages.get(&stage)) else { return };
-                let work = entry.work;
-                self.tell_worker(worker, Down::Open { stage, token, prepare, work });
+                let work = entry.spec;
+                self.send_to_worker(worker, CoordinatorFrame::Open { stage, token, prepare, work });
             }
-            Command::Compute { worker, stage, step, token, ranges } => self.compute(worker, stage, step, token, ranges),
-            Command::CloseStage { worker, stage } => self.tell_worker(worker, Down::Close { stage }),
-            Command::Accept { stage, block, .. } => {
+            SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
+                self.send_assignment(worker, stage, step, token, ranges)
+            }
+            SchedulerCommand::CloseStage { worker, stage } => self.send_to_worker(worker, CoordinatorFrame::Close { stage }),
+            SchedulerCommand::Accept { stage, block, .. } => {
                 if let Some((_, value)) = payload.clone() {
-                    let block = sheaf_learn::tree::Block { level: block.level, index: block.index };
-                    self.host(&stage, Order::Merge(block, value));
+                    let block = sheaf_learn::reduction_tree::ReductionBlock { level: block.level, index: block.index };
+                    self.send_to_aggregator(&stage, AggregatorCommand::Merge(block, value));
                 }
             }
-            Command::Refuse { .. } => {
-                self.counts.refused += 1;
+            SchedulerCommand::Reject { .. } => {
+                self.counts.rejected_blocks += 1;
                 *payload = None;
             }
-            Command::CompleteStep { stage, .. } => self.host(&stage, Order::Complete),
-            Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {
-                self.violated("protocol", format!("unexpected command {command:?}"));
+            SchedulerCommand::CompleteStep { stage, .. } => self.send_to_aggregator(&stage, AggregatorCommand::Complete),
+            SchedulerCommand::AcceptSum { .. } | SchedulerCommand::RejectSum { .. } | SchedulerCommand::Exchange(_) => {
+                self.report_violation("protocol", format!("unexpected command {command:?}"));
             }
-            Command::Note(_) => {}
-            Command::Disconnect { worker, .. } => self.dismiss(worker, false),
-            Command::DrainDone { worker } => self.dismiss(worker, true),
+            SchedulerCommand::Note(_) => {}
+            SchedulerCommand::Disconnect { worker, .. } => self.disconnect_worker(worker, false),
+            SchedulerCommand::DrainDone { worker } => self.disconnect_worker(worker, true),
         }
     }
 
     /// Schedules a message to the drivers. They are separate tasks, so they receive their messages in order after a
     /// short delay.
-    fn order_driver(&mut self, order: Then) {
-        self.drivers_free = self.drivers_free.max(self.now) + self.network.rng.below(300);
-        self.agenda.push(self.drivers_free, self.coordinator.owner(), Happening::Done(order));
+    fn send_to_drivers(&mut self, continuation: Continuation) {
+        self.drivers_busy_until = self.drivers_busy_until.max(self.now) + self.network.rng.below(300);
+        self.queue.push(self.drivers_busy_until, self.coordinator.owner(), SimEvent::Continue(continuation));
     }
 
-    fn compute(&mut self, worker: WorkerId, stage: Stage, step: Step, token: Token, ranges: Vec<Range<u32>>) {
-        let limit = self.character.inline_message;
+    fn send_assignment(&mut self, worker: WorkerId, stage: StageId, step: Step, token: FencingToken, ranges: Vec<Range<u32>>) {
+        let limit = self.profile.inline_message;
         let Some(entry) = self.leader().and_then(|leader| leader.stages.get(&stage)) else { return };
-        let message = (entry.message.len() <= limit).then(|| entry.message.clone());
-        self.tell_worker(worker, Down::Compute { stage, step, token, ranges, message });
+        let message = (entry.step_input.len() <= limit).then(|| entry.step_input.clone());
+        self.send_to_worker(worker, CoordinatorFrame::Compute { stage, step, token, ranges, message });
     }
 
-    fn tell_worker(&mut self, worker: WorkerId, frame: Down) {
+    fn send_to_worker(&mut self, worker: WorkerId, frame: CoordinatorFrame) {
         let connection = self.leader().and_then(|leader| leader.sessions.get(&worker)).copied();
         if let Some(connection) = connection {
             self.send_down(connection, frame);
         }
     }
 
-    fn dismiss(&mut self, worker: WorkerId, drained: bool) {
+    fn disconnect_worker(&mut self, worker: WorkerId, drained: bool) {
         let Some(connection) = self.leader().and_then(|leader| leader.sessions.remove(&worker)) else { return };
-        self.send_down(connection, Down::Leave { drained });
-        self.hang_up(connection, false, false);
+        self.send_down(connection, CoordinatorFrame::Leave { drained });
+        self.close_connection(connection, false, false);
     }
 
-    pub fn blocks(&mut self, blocks: Blocks) {
-        let Blocks { worker, stage, step, token, blocks } = blocks;
+    pub fn handle_blocks(&mut self, blocks: BlockBatch) {
+        let BlockBatch { worker, stage, step, token, blocks } = blocks;
         for (block, value) in blocks {
-            let block = sheaf_cluster::Block { level: block.level, index: block.index };
+            let block = sheaf_cluster::ShardBlock { level: block.level, index: block.index };
             let digest = digest(&value);
-            let event = Event::BlockArrived { worker, stage: stage.clone(), step, token, block, digest };
-            self.tell_engine(event, Some((worker, value)));
+            let event = SchedulerEvent::BlockArrived { worker, stage: stage.clone(), step, token, block, digest };
+            self.send_to_scheduler(event, Some((worker, value)));
         }
     }
 
-    pub fn open_stage(&mut self, stage: Stage, work: Work, host: Host, life: u64, checkpoints: bool) {
+    pub fn open_stage(
+        &mut self,
+        stage: StageId,
+        work: SimStageSpec,
+        aggregator: SimAggregator,
+        driver_id: u64,
+        checkpoints: bool,
+    ) {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
-        let saver = checkpoints.then(|| Saver::new(now));
-        let entry = StageEntry { work, step: Step(0), message: Arc::default(), life, host, saver };
+        let checkpointer = checkpoints.then(|| SimCheckpointer::new(now));
+        let entry = StageEntry { spec: work, step: Step(0), step_input: Arc::default(), driver_id, aggregator, checkpointer };
         leader.stages.insert(stage.clone(), entry);
-        let (problem, leaves) = (work.problem(), work.leaves());
+        let (problem, shard_count) = (work.problem(), work.leaf_count());
         let plan = match work {
-            Work::Count(_) => StagePlan::tasks(leaves),
-            Work::Write(_) => StagePlan::one_task(),
-            Work::Train(number) | Work::Profile(number) => {
-                StagePlan::shards(leaves, problem.boundaries.clone(), Some(number as u64))
+            SimStageSpec::Count(_) => StagePlan::tasks(shard_count),
+            SimStageSpec::Write(_) => StagePlan::one_task(),
+            SimStageSpec::Train(number) | SimStageSpec::Profile(number) => {
+                StagePlan::shards(shard_count, problem.boundaries.clone(), Some(number as u64))
             }
         };
-        self.tell_engine(Event::StageOpened { stage: stage.clone(), plan }, None);
-        self.host(&stage, Order::Begin);
+        self.send_to_scheduler(SchedulerEvent::StageOpened { stage: stage.clone(), plan }, None);
+        self.send_to_aggregator(&stage, AggregatorCommand::Begin);
     }
 
     /// Closes a stage whose driver has finished with it or has been stopped.
-    pub fn close_stage(&mut self, stage: &Stage) {
+    pub fn close_stage(&mut self, stage: &StageId) {
         if let Some(leader) = self.leader() {
             leader.stages.remove(stage);
         }
-        self.tell_engine(Event::StageClosed { stage: stage.clone() }, None);
+        self.send_to_scheduler(SchedulerEvent::StageClosed { stage: stage.clone() }, None);
     }
 
-    pub fn step_ready(&mut self, stage: &Stage, step: u64, message: Vec<u8>, state: Vec<u8>) {
+    pub fn step_ready(&mut self, stage: &StageId, step: u64, message: Vec<u8>, state: Vec<u8>) {
         let Some(entry) = self.leader().and_then(|leader| leader.stages.get_mut(stage)) else { return };
         entry.step = Step(step);
-        entry.message = Arc::new(message);
-        if let Some(saver) = &mut entry.saver {
-            saver.states.push_back((step, state));
+        entry.step_input = Arc::new(message);
+        if let Some(checkpointer) = &mut entry.checkpointer {
+            checkpointer.states.push_back((step, state));
         }
-        self.save_next(stage);
-        self.tell_engine(Event::StepReady { stage: stage.clone(), step: Step(step) }, None);
+        self.write_next_checkpoint(stage);
+        self.send_to_scheduler(SchedulerEvent::StepReady { stage: stage.clone(), step: Step(step) }, None);
     }
 
-    pub fn stage_done(&mut self, stage: &Stage, product: String) {
+    pub fn stage_done(&mut self, stage: &StageId, result: String) {
         let Some(entry) = self.leader().and_then(|leader| leader.stages.remove(stage)) else { return };
-        self.tell_engine(Event::StageClosed { stage: stage.clone() }, None);
-        self.stage_gave(&stage.job, entry.life, product);
+        self.send_to_scheduler(SchedulerEvent::StageClosed { stage: stage.clone() }, None);
+        self.handle_stage_result(&stage.job, entry.driver_id, result);
     }
 
     /// Starts writing the next state that is due for a checkpoint, unless a write is in progress.
-    fn save_next(&mut self, stage: &Stage) {
-        let (now, inline) = (self.now, self.character.inline_state);
+    fn write_next_checkpoint(&mut self, stage: &StageId) {
+        let (now, inline) = (self.now, self.profile.inline_state);
         let Some(entry) = self.coordinator.process.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else { return };
-        let life = entry.life;
-        let Some(saver) = entry.saver.as_mut().filter(|saver| !saver.busy) else { return };
-        while let Some((step, state)) = saver.states.pop_front() {
-            if step == 0 || now - saver.last < CHECKPOINT_EVERY {
+        let driver_id = entry.driver_id;
+        let Some(checkpointer) = entry.checkpointer.as_mut().filter(|checkpointer| !checkpointer.busy) else { return };
+        while let Some((step, state)) = checkpointer.states.pop_front() {
+            if step == 0 || now - checkpointer.last_saved_at < CHECKPOINT_EVERY {
                 continue;
             }
-            (saver.last, saver.busy) = (now, true);
-            if state.len() <= inline.min(INLINE_LIMIT) {
-                return self.state_stored(stage.clone(), life, step, Pointer::Inline(state));
+            (checkpointer.last_saved_at, checkpointer.busy) = (now, true);
+            if state.len() <= inline.min(MAX_INLINE_CHECKPOINT_BYTES) {
+                return self.propose_checkpoint(stage.clone(), driver_id, step, CheckpointLocation::Inline(state));
             }
             let bytes = state.len() as u64;
             let hash = self.store.put(state);
-            let then = Then::StateStored { stage: stage.clone(), life, step, state: Pointer::Object { hash, bytes } };
-            return self.after_store(then);
+            let continuation = Continuation::StateStored {
+                stage: stage.clone(),
+                driver_id,
+                step,
+                state: CheckpointLocation::Object { hash, bytes },
+            };
+            return self.after_store(continuation);
         }
     }
 
-    pub fn state_stored(&mut self, stage: Stage, life: u64, step: u64, state: Pointer) {
-        if self.is_open(&stage, life) {
-            let entry = Entry::Checkpoint { job: stage.job.clone(), stage: stage.number, step, state, now: self.clock() };
-            self.propose(entry, Then::Saved { stage, life });
+    pub fn propose_checkpoint(&mut self, stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation) {
+        if self.is_open(&stage, driver_id) {
+            let entry =
+                ClusterLogEntry::Checkpoint { job: stage.job.clone(), stage: stage.number, step, state, now: self.clock() };
+            self.propose(entry, Continuation::CheckpointCommitted { stage, driver_id });
         }
     }
 
-    pub fn saved(&mut self, stage: &Stage, life: u64, reply: Option<Reply>) {
-        if !self.is_open(stage, life) {
+    pub fn handle_checkpoint_committed(&mut self, stage: &StageId, driver_id: u64, reply: Option<LogEntryReply>) {
+        if !self.is_open(stage, driver_id) {
             return;
         }
-        if let Some(Reply::Rejected(reason)) = reply {
-            return self.violated("protocol", format!("a checkpoint of {stage} was rejected: {reason}"));
+        if let Some(LogEntryReply::Rejected(reason)) = reply {
+            return self.report_violation("protocol", format!("a checkpoint of {stage} was rejected: {reason}"));
         }
         self.counts.checkpoints += 1;
-        if let Some(saver) = self.leader().and_then(|leader| leader.stages.get_mut(stage)).and_then(|entry| entry.saver.as_mut())
+        if let Some(checkpointer) =
+            self.leader().and_then(|leader| leader.stages.get_mut(stage)).and_then(|entry| entry.checkpointer.as_mut())
         {
-            saver.busy = false;
+            checkpointer.busy = false;
         }
-        self.save_next(stage);
+        self.write_next_checkpoint(stage);
     }
 
-    fn is_open(&self, stage: &Stage, life: u64) -> bool {
+    fn is_open(&self, stage: &StageId, driver_id: u64) -> bool {
         let entry = self.coordinator.process.as_ref().and_then(|leader| leader.stages.get(stage));
-        entry.is_some_and(|entry| entry.life == life)
+        entry.is_some_and(|entry| entry.driver_id == driver_id)
     }
 
     /// Fails a job because of an internal error in the coordinator.
     pub fn fail_driver(&mut self, job: JobId, message: String) {
-        self.stop_driver(job, Outcome::Failed { kind: FailKind::Internal, message, result: None });
+        self.stop_driver(job, JobOutcome::Failed { kind: FailKind::Internal, message, result: None });
     }
 }

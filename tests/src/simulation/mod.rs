@@ -23,27 +23,27 @@ macro_rules! note {
     };
 }
 
-mod agenda;
+mod aggregator;
 mod chaos;
-mod character;
 mod clients;
 mod coordinator;
 mod disk;
 mod driver;
 mod event_loop;
-mod host;
+mod event_queue;
 mod invariants;
-mod lines;
-mod mind;
 mod mutation;
 mod network;
 mod problem;
+mod profile;
 mod report;
 pub(crate) mod rng;
+mod scheduler;
 mod trace;
+mod trace_format;
 mod worker;
 mod world;
 
-pub use mutation::Mutation;
-pub use report::{Counts, Failure, Summary, Verdict, many};
-pub use world::run;
+pub use mutation::SimMutation;
+pub use report::{SimulationCounts, SimulationFailure, SimulationResult, SimulationSummary, run_seeds};
+pub use world::run_seed;

@@ -3,103 +3,103 @@
 
 /// A deliberate bug in the system under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mutation {
+pub enum SimMutation {
     /// A block whose shards are already covered is accepted again.
-    TakesTwice,
+    AcceptDuplicateBlocks,
     /// The shards of a lost worker are not reassigned.
-    ForgetsTheLost,
+    SkipReassignment,
     /// Blocks with a stale fencing token are accepted.
-    HonoursStaleTokens,
+    AcceptStaleTokens,
     /// Log entries are acknowledged before they are synced.
-    AnswersBeforeSync,
+    AcknowledgeBeforeSync,
     /// Partials are merged in arrival order instead of along the reduction tree.
-    MergesAsTheyCome,
+    MergeInArrivalOrder,
     /// Draining workers are given new leases.
-    LeasesToLeavers,
+    LeaseToDrainingWorkers,
     /// Draining workers are released while they have unfinished shards.
-    LetsGoTooEarly,
+    FinishDrainEarly,
     /// Commands are sent to lost workers.
-    SpeaksToTheLost,
+    CommandLostWorkers,
     /// A repeated submission with the same idempotency key creates a second job.
-    IgnoresKeys,
+    IgnoreIdempotencyKeys,
     /// Shards are needlessly assigned to two workers.
-    OrdersTwice,
+    AssignTwice,
     /// A job fails because of another job's shard.
-    BlamesTheInnocent,
+    FailWrongJob,
     /// A new leader does not increase the term.
-    KeepsItsTerm,
+    ReuseTerm,
     /// Every shard is sent as a separate assignment.
-    Scatters,
+    FragmentAssignments,
     /// Clients are notified of a job's end before it is in the log.
-    TellsTooEarly,
+    NotifyBeforeCommit,
     /// A model is published again after a restart.
-    PublishesTwice,
+    PublishTwice,
 }
 
-impl Mutation {
+impl SimMutation {
     /// All mutations.
-    pub const ALL: [Mutation; 15] = [
-        Mutation::TakesTwice,
-        Mutation::ForgetsTheLost,
-        Mutation::HonoursStaleTokens,
-        Mutation::AnswersBeforeSync,
-        Mutation::MergesAsTheyCome,
-        Mutation::LeasesToLeavers,
-        Mutation::LetsGoTooEarly,
-        Mutation::SpeaksToTheLost,
-        Mutation::IgnoresKeys,
-        Mutation::OrdersTwice,
-        Mutation::BlamesTheInnocent,
-        Mutation::KeepsItsTerm,
-        Mutation::Scatters,
-        Mutation::TellsTooEarly,
-        Mutation::PublishesTwice,
+    pub const ALL: [SimMutation; 15] = [
+        SimMutation::AcceptDuplicateBlocks,
+        SimMutation::SkipReassignment,
+        SimMutation::AcceptStaleTokens,
+        SimMutation::AcknowledgeBeforeSync,
+        SimMutation::MergeInArrivalOrder,
+        SimMutation::LeaseToDrainingWorkers,
+        SimMutation::FinishDrainEarly,
+        SimMutation::CommandLostWorkers,
+        SimMutation::IgnoreIdempotencyKeys,
+        SimMutation::AssignTwice,
+        SimMutation::FailWrongJob,
+        SimMutation::ReuseTerm,
+        SimMutation::FragmentAssignments,
+        SimMutation::NotifyBeforeCommit,
+        SimMutation::PublishTwice,
     ];
 
     /// Returns the value of `--mutation` that selects this mutation.
     pub fn name(self) -> &'static str {
         match self {
-            Mutation::TakesTwice => "takes-twice",
-            Mutation::ForgetsTheLost => "forgets-the-lost",
-            Mutation::HonoursStaleTokens => "honours-stale-tokens",
-            Mutation::AnswersBeforeSync => "answers-before-sync",
-            Mutation::MergesAsTheyCome => "merges-as-they-come",
-            Mutation::LeasesToLeavers => "leases-to-leavers",
-            Mutation::LetsGoTooEarly => "lets-go-too-early",
-            Mutation::SpeaksToTheLost => "speaks-to-the-lost",
-            Mutation::IgnoresKeys => "ignores-keys",
-            Mutation::OrdersTwice => "orders-twice",
-            Mutation::BlamesTheInnocent => "blames-the-innocent",
-            Mutation::KeepsItsTerm => "keeps-its-term",
-            Mutation::Scatters => "scatters",
-            Mutation::TellsTooEarly => "tells-too-early",
-            Mutation::PublishesTwice => "publishes-twice",
+            SimMutation::AcceptDuplicateBlocks => "takes-twice",
+            SimMutation::SkipReassignment => "forgets-the-lost",
+            SimMutation::AcceptStaleTokens => "honours-stale-tokens",
+            SimMutation::AcknowledgeBeforeSync => "answers-before-sync",
+            SimMutation::MergeInArrivalOrder => "merges-as-they-come",
+            SimMutation::LeaseToDrainingWorkers => "leases-to-leavers",
+            SimMutation::FinishDrainEarly => "lets-go-too-early",
+            SimMutation::CommandLostWorkers => "speaks-to-the-lost",
+            SimMutation::IgnoreIdempotencyKeys => "ignores-keys",
+            SimMutation::AssignTwice => "orders-twice",
+            SimMutation::FailWrongJob => "blames-the-innocent",
+            SimMutation::ReuseTerm => "keeps-its-term",
+            SimMutation::FragmentAssignments => "scatters",
+            SimMutation::NotifyBeforeCommit => "tells-too-early",
+            SimMutation::PublishTwice => "publishes-twice",
         }
     }
 
     /// Looks up a mutation by its command-line name.
-    pub fn named(name: &str) -> Option<Mutation> {
+    pub fn from_name(name: &str) -> Option<SimMutation> {
         Self::ALL.into_iter().find(|mutation| mutation.name() == name)
     }
 
     /// Returns the invariants that may detect this mutation. The seed determines which one detects it first.
     pub fn caught_by(self) -> &'static [&'static str] {
         match self {
-            Mutation::TakesTwice => &["exact steps", "stale tokens"],
-            Mutation::ForgetsTheLost => &["no orphaned shards", "progress"],
-            Mutation::HonoursStaleTokens => &["stale tokens", "exact steps"],
-            Mutation::AnswersBeforeSync => &["acknowledged", "ended once", "monotonicity", "one job per key"],
-            Mutation::MergesAsTheyCome => &["reproducibility"],
-            Mutation::LeasesToLeavers => &["drains", "lost workers", "single assignment"],
-            Mutation::LetsGoTooEarly => &["drains", "lost workers"],
-            Mutation::SpeaksToTheLost => &["lost workers"],
-            Mutation::IgnoresKeys => &["one job per key", "acknowledged"],
-            Mutation::OrdersTwice => &["single assignment", "drains", "lost workers"],
-            Mutation::BlamesTheInnocent => &["outcomes", "no orphaned shards"],
-            Mutation::KeepsItsTerm => &["monotonicity"],
-            Mutation::Scatters => &["bounded blocks"],
-            Mutation::TellsTooEarly => &["ended once"],
-            Mutation::PublishesTwice => &["published once"],
+            SimMutation::AcceptDuplicateBlocks => &["exact steps", "stale tokens"],
+            SimMutation::SkipReassignment => &["no orphaned shards", "progress"],
+            SimMutation::AcceptStaleTokens => &["stale tokens", "exact steps"],
+            SimMutation::AcknowledgeBeforeSync => &["acknowledged", "ended once", "monotonicity", "one job per key"],
+            SimMutation::MergeInArrivalOrder => &["reproducibility"],
+            SimMutation::LeaseToDrainingWorkers => &["drains", "lost workers", "single assignment"],
+            SimMutation::FinishDrainEarly => &["drains", "lost workers"],
+            SimMutation::CommandLostWorkers => &["lost workers"],
+            SimMutation::IgnoreIdempotencyKeys => &["one job per key", "acknowledged"],
+            SimMutation::AssignTwice => &["single assignment", "drains", "lost workers"],
+            SimMutation::FailWrongJob => &["outcomes", "no orphaned shards"],
+            SimMutation::ReuseTerm => &["monotonicity"],
+            SimMutation::FragmentAssignments => &["bounded blocks"],
+            SimMutation::NotifyBeforeCommit => &["ended once"],
+            SimMutation::PublishTwice => &["published once"],
         }
     }
 }

@@ -7,83 +7,83 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::{Stage, Step, Token, WorkerId};
-use sheaf_learn::tree::Block;
+use sheaf_cluster::{FencingToken, StageId, Step, WorkerId};
+use sheaf_learn::reduction_tree::ReductionBlock;
 
-use super::agenda::{Happening, MS, Owner, SECOND};
-use super::problem::{Payload, Work};
-use super::rng::Rng;
-use super::world::World;
+use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
+use super::problem::{BlockPayload, SimStageSpec};
+use super::rng::SeededRng;
+use super::world::SimWorld;
 
 /// A partition that lasts longer than this closes the affected connections.
-const KEEPALIVE: u64 = 15 * SECOND;
+const KEEPALIVE_TIMEOUT: u64 = 15 * SECOND;
 
 /// A control stream frame from the coordinator to a worker.
 #[derive(Debug, Clone)]
-pub(super) enum Down {
+pub(super) enum CoordinatorFrame {
     Welcome { worker: WorkerId },
-    Open { stage: Stage, token: Token, prepare: Vec<Range<u32>>, work: Work },
-    Compute { stage: Stage, step: Step, token: Token, ranges: Vec<Range<u32>>, message: Option<Arc<Vec<u8>>> },
-    Close { stage: Stage },
+    Open { stage: StageId, token: FencingToken, prepare: Vec<Range<u32>>, work: SimStageSpec },
+    Compute { stage: StageId, step: Step, token: FencingToken, ranges: Vec<Range<u32>>, message: Option<Arc<Vec<u8>>> },
+    Close { stage: StageId },
     Leave { drained: bool },
 }
 
 /// A control stream frame from a worker to the coordinator.
 #[derive(Debug, Clone)]
-pub(super) enum Up {
+pub(super) enum WorkerFrame {
     Hello { threads: u32 },
     Heartbeat,
-    Leaving,
-    Prepared { stage: Stage, token: Token },
-    Failed { stage: Stage, token: Token, shard: u32, message: String },
-    Returned { stage: Stage, token: Token, shards: Vec<Range<u32>> },
+    Draining,
+    Prepared { stage: StageId, token: FencingToken },
+    Failed { stage: StageId, token: FencingToken, shard: u32, message: String },
+    Returned { stage: StageId, token: FencingToken, shards: Vec<Range<u32>> },
 }
 
 /// The partial results of one step from one worker.
 #[derive(Debug, Clone)]
-pub(super) struct Blocks {
+pub(super) struct BlockBatch {
     pub worker: WorkerId,
-    pub stage: Stage,
+    pub stage: StageId,
     pub step: Step,
-    pub token: Token,
-    pub blocks: Vec<(Block, Payload)>,
+    pub token: FencingToken,
+    pub blocks: Vec<(ReductionBlock, BlockPayload)>,
 }
 
 /// An RPC from a worker, outside the control stream.
 #[derive(Debug, Clone)]
-pub(super) struct Call {
+pub(super) struct WorkerCall {
     pub machine: usize,
     pub connection: u64,
     pub number: u64,
-    pub ask: Ask,
+    pub request: CallRequest,
 }
 
 /// The request of a worker's RPC.
 #[derive(Debug, Clone)]
-pub(super) enum Ask {
-    Document { work: Work },
-    Message { stage: Stage, step: Step },
-    Push(Blocks),
+pub(super) enum CallRequest {
+    FetchStageSpec { work: SimStageSpec },
+    FetchStepInput { stage: StageId, step: Step },
+    Push(BlockBatch),
 }
 
 /// The response to a worker's RPC.
 #[derive(Debug, Clone)]
-pub(super) enum Reply {
-    Document(Work),
-    Message(Option<Arc<Vec<u8>>>),
+pub(super) enum CallResponse {
+    StageSpec(SimStageSpec),
+    StepInput(Option<Arc<Vec<u8>>>),
     Pushed,
 }
 
 /// A connection between a worker process and a coordinator process.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct SimConnection {
     pub machine: usize,
-    pub worker: Owner,
-    pub coordinator: Owner,
+    pub worker: EventOwner,
+    pub coordinator: EventOwner,
     /// The worker ID that the coordinator assigned.
     pub id: Option<WorkerId>,
-    pub up: VecDeque<Up>,
-    pub down: VecDeque<Down>,
+    pub up: VecDeque<WorkerFrame>,
+    pub down: VecDeque<CoordinatorFrame>,
     /// Whether the connection is still open on the worker's side.
     pub worker_side: bool,
     /// Whether the connection is still open on the coordinator's side.
@@ -95,17 +95,17 @@ pub(super) struct Connection {
 
 /// The network link of one worker machine.
 #[derive(Debug, Default)]
-pub(super) struct Path {
+pub(super) struct NetworkLink {
     /// The ID of the partition that blocks the upstream direction, if any.
     pub up: Option<u64>,
     /// The ID of the partition that blocks the downstream direction, if any.
     pub down: Option<u64>,
     /// The events that a partition is holding back. The flag is `true` for upstream events.
-    held: Vec<(bool, Owner, Happening)>,
+    held: Vec<(bool, EventOwner, SimEvent)>,
 }
 
-impl Path {
-    pub fn is_cut(&self) -> bool {
+impl NetworkLink {
+    pub fn is_partitioned(&self) -> bool {
         self.up.is_some() || self.down.is_some()
     }
 
@@ -116,37 +116,37 @@ impl Path {
 
 /// All connections, and the network conditions of this run.
 #[derive(Debug)]
-pub(super) struct Network {
-    pub rng: Rng,
-    pub connections: BTreeMap<u64, Connection>,
+pub(super) struct SimNetwork {
+    pub rng: SeededRng,
+    pub connections: BTreeMap<u64, SimConnection>,
     /// The mean delay in microseconds. Actual delays range from 0.5 to 1.5 times this value.
     pub delay: u64,
     /// The probability that a message is delayed by up to a second, per mille.
-    pub laggards: u64,
+    pub slow_messages_per_mille: u64,
     /// The probability that an RPC arrives twice, per mille.
-    pub duplicates: u64,
-    next: u64,
+    pub duplicate_calls_per_mille: u64,
+    next_id: u64,
 }
 
-impl Network {
-    pub fn new(rng: Rng, delay: u64, laggards: u64, duplicates: u64) -> Self {
-        Self { rng, connections: BTreeMap::new(), delay, laggards, duplicates, next: 1 }
+impl SimNetwork {
+    pub fn new(rng: SeededRng, delay: u64, slow_messages_per_mille: u64, duplicate_calls_per_mille: u64) -> Self {
+        Self { rng, connections: BTreeMap::new(), delay, slow_messages_per_mille, duplicate_calls_per_mille, next_id: 1 }
     }
 
     pub fn delay(&mut self) -> u64 {
-        if self.rng.chance(self.laggards) {
+        if self.rng.chance(self.slow_messages_per_mille) {
             return self.rng.between(10 * MS, SECOND);
         }
         self.delay / 2 + self.rng.below(self.delay + 1)
     }
 }
 
-impl World {
+impl SimWorld {
     /// Opens a connection between a worker process and a coordinator process, and returns its ID.
-    pub fn connect(&mut self, machine: usize, worker: Owner, coordinator: Owner) -> u64 {
-        let number = self.network.next;
-        self.network.next += 1;
-        let connection = Connection {
+    pub fn connect(&mut self, machine: usize, worker: EventOwner, coordinator: EventOwner) -> u64 {
+        let number = self.network.next_id;
+        self.network.next_id += 1;
+        let connection = SimConnection {
             machine,
             worker,
             coordinator,
@@ -163,145 +163,150 @@ impl World {
     }
 
     /// Sends a frame to the coordinator. The frame is dropped if the worker has closed the connection.
-    pub fn send_up(&mut self, connection: u64, frame: Up) {
+    pub fn send_up(&mut self, connection: u64, frame: WorkerFrame) {
         let delay = self.network.delay();
-        let Some(wire) = self.network.connections.get_mut(&connection).filter(|wire| wire.worker_side) else { return };
-        wire.up.push_back(frame);
-        wire.last_up = wire.last_up.max(self.now + delay);
-        self.agenda.push(wire.last_up, wire.coordinator, Happening::Frame { connection, up: true });
+        let Some(link) = self.network.connections.get_mut(&connection).filter(|link| link.worker_side) else { return };
+        link.up.push_back(frame);
+        link.last_up = link.last_up.max(self.now + delay);
+        self.queue.push(link.last_up, link.coordinator, SimEvent::Frame { connection, up: true });
     }
 
     /// Sends a frame to the worker. The frame is dropped if the coordinator has closed the connection.
-    pub fn send_down(&mut self, connection: u64, frame: Down) {
+    pub fn send_down(&mut self, connection: u64, frame: CoordinatorFrame) {
         let delay = self.network.delay();
-        let Some(wire) = self.network.connections.get_mut(&connection).filter(|wire| wire.coordinator_side) else { return };
-        wire.down.push_back(frame);
-        wire.last_down = wire.last_down.max(self.now + delay);
-        self.agenda.push(wire.last_down, wire.worker, Happening::Frame { connection, up: false });
+        let Some(link) = self.network.connections.get_mut(&connection).filter(|link| link.coordinator_side) else { return };
+        link.down.push_back(frame);
+        link.last_down = link.last_down.max(self.now + delay);
+        self.queue.push(link.last_down, link.worker, SimEvent::Frame { connection, up: false });
     }
 
     /// Sends an RPC to the current coordinator. Occasionally a duplicate arrives later.
-    pub fn send_call(&mut self, call: Call) {
+    pub fn send_call(&mut self, call: WorkerCall) {
         let Some(incarnation) = self.coordinator.serving() else { return };
-        let times = 1 + u64::from(self.network.rng.chance(self.network.duplicates));
-        for time in 0..times {
-            let late = if time > 0 { self.network.rng.between(0, 8 * SECOND) } else { 0 };
-            let at = self.now + self.network.delay() + late;
-            if time > 0 {
-                self.counts.fault("duplicate call");
+        let copies = 1 + u64::from(self.network.rng.chance(self.network.duplicate_calls_per_mille));
+        for copy in 0..copies {
+            let extra_delay = if copy > 0 { self.network.rng.between(0, 8 * SECOND) } else { 0 };
+            let at = self.now + self.network.delay() + extra_delay;
+            if copy > 0 {
+                self.counts.record_fault("duplicate call");
                 // A duplicate that a middlebox delayed may reach the next coordinator process.
-                self.agenda.push(at, Owner::Nature, Happening::Call(call.clone()));
+                self.queue.push(at, EventOwner::Environment, SimEvent::Call(call.clone()));
             } else {
-                self.agenda.push(at, Owner::Coordinator(incarnation), Happening::Call(call.clone()));
+                self.queue.push(at, EventOwner::Coordinator(incarnation), SimEvent::Call(call.clone()));
             }
         }
     }
 
-    pub fn send_reply(&mut self, call: &Call, reply: Reply) {
+    pub fn send_reply(&mut self, call: &WorkerCall, reply: CallResponse) {
         let delay = self.network.delay();
-        let Some(wire) = self.network.connections.get(&call.connection).filter(|wire| wire.worker_side) else { return };
+        let Some(link) = self.network.connections.get(&call.connection).filter(|link| link.worker_side) else { return };
         let (connection, call) = (call.connection, call.number);
-        self.agenda.push(self.now + delay, wire.worker, Happening::Reply { connection, call, reply });
+        self.queue.push(self.now + delay, link.worker, SimEvent::Reply { connection, call, reply });
     }
 
     /// Closes one side of a connection. The other side notices after a network delay or, if `silent`, after the
     /// keep-alive timeout.
-    pub fn hang_up(&mut self, connection: u64, by_worker: bool, silent: bool) {
+    pub fn close_connection(&mut self, connection: u64, by_worker: bool, silent: bool) {
         let delay = self.network.delay();
-        let Some(wire) = self.network.connections.get_mut(&connection) else { return };
-        let other = if by_worker { wire.coordinator } else { wire.worker };
-        let listens = if by_worker { wire.coordinator_side } else { wire.worker_side };
+        let Some(link) = self.network.connections.get_mut(&connection) else { return };
+        let peer = if by_worker { link.coordinator } else { link.worker };
+        let peer_is_open = if by_worker { link.coordinator_side } else { link.worker_side };
         if by_worker {
-            wire.worker_side = false;
+            link.worker_side = false;
         } else {
-            wire.coordinator_side = false;
+            link.coordinator_side = false;
         }
-        if listens {
-            let last = if by_worker { wire.last_up } else { wire.last_down };
+        if peer_is_open {
+            let last = if by_worker { link.last_up } else { link.last_down };
             // A machine that loses power sends no reset, so the peer only finds out through its keep-alive.
-            let delay = if silent { KEEPALIVE } else { delay };
-            self.agenda.push(last.max(self.now + delay), other, Happening::Broken { connection });
+            let delay = if silent { KEEPALIVE_TIMEOUT } else { delay };
+            self.queue.push(last.max(self.now + delay), peer, SimEvent::ConnectionClosed { connection });
         } else {
             self.network.connections.remove(&connection);
         }
     }
 
     /// Resets a connection on both sides.
-    pub fn reset(&mut self, connection: u64) {
-        let Some(wire) = self.network.connections.get(&connection) else { return };
-        let sides = [(wire.worker, wire.worker_side), (wire.coordinator, wire.coordinator_side)];
-        for (owner, _) in sides.into_iter().filter(|(_, holds)| *holds) {
+    pub fn reset_connection(&mut self, connection: u64) {
+        let Some(link) = self.network.connections.get(&connection) else { return };
+        let sides = [(link.worker, link.worker_side), (link.coordinator, link.coordinator_side)];
+        for (owner, _) in sides.into_iter().filter(|(_, is_open)| *is_open) {
             let delay = self.network.delay();
-            self.agenda.push(self.now + delay, owner, Happening::Broken { connection });
+            self.queue.push(self.now + delay, owner, SimEvent::ConnectionClosed { connection });
         }
     }
 
     /// Blocks one or both directions of a machine's link, and returns the ID of the partition.
-    pub fn cut(&mut self, machine: usize, up: bool, down: bool) -> u64 {
-        let cut = self.network.next;
-        self.network.next += 1;
-        let path = &mut self.machines[machine].path;
+    pub fn start_partition(&mut self, machine: usize, up: bool, down: bool) -> u64 {
+        let cut = self.network.next_id;
+        self.network.next_id += 1;
+        let path = &mut self.machines[machine].link;
         path.up = if up { Some(cut) } else { path.up };
         path.down = if down { Some(cut) } else { path.down };
-        self.agenda.push(self.now + KEEPALIVE, Owner::Nature, Happening::Keepalive { machine, cut });
+        self.queue.push(
+            self.now + KEEPALIVE_TIMEOUT,
+            EventOwner::Environment,
+            SimEvent::KeepaliveTimeout { machine, partition: cut },
+        );
         cut
     }
 
     /// Ends a partition and delivers the events that it held back.
-    pub fn mend_path(&mut self, machine: usize, cut: u64) {
-        let path = &mut self.machines[machine].path;
-        path.up = path.up.filter(|by| *by != cut);
-        path.down = path.down.filter(|by| *by != cut);
+    pub fn heal_partition(&mut self, machine: usize, partition: u64) {
+        let path = &mut self.machines[machine].link;
+        path.up = path.up.filter(|id| *id != partition);
+        path.down = path.down.filter(|id| *id != partition);
         let (up, down) = (path.up.is_some(), path.down.is_some());
-        let (free, held) = std::mem::take(&mut path.held).into_iter().partition(|(is_up, ..)| !if *is_up { up } else { down });
+        let (released, held) =
+            std::mem::take(&mut path.held).into_iter().partition(|(is_up, ..)| !if *is_up { up } else { down });
         path.held = held;
-        let free: Vec<(bool, Owner, Happening)> = free;
-        for (_, owner, what) in free {
+        let released: Vec<(bool, EventOwner, SimEvent)> = released;
+        for (_, owner, event) in released {
             // Add a retransmission delay. Frames stay in order, because they are taken from the connection's queue.
-            let late = self.network.rng.below(200 * MS);
-            self.agenda.push(self.now + late, owner, what);
+            let delay = self.network.rng.below(200 * MS);
+            self.queue.push(self.now + delay, owner, event);
         }
     }
 
     /// Closes a machine's connections on both sides if the partition is still in place when the keep-alive times out.
-    pub fn keepalive(&mut self, machine: usize, cut: u64) {
-        let path = &mut self.machines[machine].path;
-        if path.up != Some(cut) && path.down != Some(cut) {
+    pub fn handle_keepalive_timeout(&mut self, machine: usize, partition: u64) {
+        let path = &mut self.machines[machine].link;
+        if path.up != Some(partition) && path.down != Some(partition) {
             return;
         }
         path.held.clear();
-        let over: Vec<u64> =
-            self.network.connections.iter().filter(|(_, wire)| wire.machine == machine).map(|(number, _)| *number).collect();
-        for connection in over {
-            let wire = &self.network.connections[&connection];
-            let sides = [(wire.worker, wire.worker_side), (wire.coordinator, wire.coordinator_side)];
-            for (owner, _) in sides.into_iter().filter(|(_, holds)| *holds) {
-                self.deliver(owner, Happening::Broken { connection });
+        let affected: Vec<u64> =
+            self.network.connections.iter().filter(|(_, link)| link.machine == machine).map(|(number, _)| *number).collect();
+        for connection in affected {
+            let link = &self.network.connections[&connection];
+            let sides = [(link.worker, link.worker_side), (link.coordinator, link.coordinator_side)];
+            for (owner, _) in sides.into_iter().filter(|(_, is_open)| *is_open) {
+                self.deliver(owner, SimEvent::ConnectionClosed { connection });
             }
         }
     }
 
     /// Returns the event if it can be delivered. If a partition blocks it, stores it for later and returns `None`.
-    pub fn is_held(&mut self, owner: Owner, what: Happening) -> Option<(Owner, Happening)> {
-        let route = match &what {
-            Happening::Frame { connection, up } => self.machine_of(*connection).map(|machine| (machine, *up)),
-            Happening::Broken { connection } => {
-                self.machine_of(*connection).map(|machine| (machine, matches!(owner, Owner::Coordinator(_))))
+    pub fn hold_if_partitioned(&mut self, owner: EventOwner, event: SimEvent) -> Option<(EventOwner, SimEvent)> {
+        let route = match &event {
+            SimEvent::Frame { connection, up } => self.machine_of(*connection).map(|machine| (machine, *up)),
+            SimEvent::ConnectionClosed { connection } => {
+                self.machine_of(*connection).map(|machine| (machine, matches!(owner, EventOwner::Coordinator(_))))
             }
-            Happening::Reply { connection, .. } => self.machine_of(*connection).map(|machine| (machine, false)),
-            Happening::Call(call) => Some((call.machine, true)),
+            SimEvent::Reply { connection, .. } => self.machine_of(*connection).map(|machine| (machine, false)),
+            SimEvent::Call(call) => Some((call.machine, true)),
             _ => None,
         };
         match route {
-            Some((machine, up)) if self.machines[machine].path.blocks(up) => {
-                self.machines[machine].path.held.push((up, owner, what));
+            Some((machine, up)) if self.machines[machine].link.blocks(up) => {
+                self.machines[machine].link.held.push((up, owner, event));
                 None
             }
-            _ => Some((owner, what)),
+            _ => Some((owner, event)),
         }
     }
 
     fn machine_of(&self, connection: u64) -> Option<usize> {
-        self.network.connections.get(&connection).map(|wire| wire.machine)
+        self.network.connections.get(&connection).map(|link| link.machine)
     }
 }

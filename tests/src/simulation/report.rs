@@ -5,25 +5,25 @@ use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use sheaf_cluster::{FailKind, Outcome};
+use sheaf_cluster::{FailKind, JobOutcome};
 
-use super::mutation::Mutation;
-use super::world::run;
+use super::mutation::SimMutation;
+use super::world::run_seed;
 
 /// The number of failures per invariant that a summary keeps.
-const KEEP: usize = 3;
+const MAX_FAILURES_PER_INVARIANT: usize = 3;
 
 /// The counters of one run, or their sums over many runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct SimulationCounts {
     /// The number of simulation events.
     pub events: u64,
     /// The number of events that the scheduler processed.
-    pub decisions: u64,
+    pub scheduler_events: u64,
     /// The number of completed steps.
     pub steps: u64,
     /// The number of rejected blocks.
-    pub refused: u64,
+    pub rejected_blocks: u64,
     /// The number of committed checkpoints.
     pub checkpoints: u64,
     /// The number of jobs that resumed from a checkpoint.
@@ -35,34 +35,36 @@ pub struct Counts {
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// The number of ended jobs, by outcome.
-    pub ends: BTreeMap<&'static str, u64>,
+    pub outcomes: BTreeMap<&'static str, u64>,
 }
 
-impl Counts {
+impl SimulationCounts {
     /// Counts a fault.
-    pub(super) fn fault(&mut self, kind: &'static str) {
+    pub(super) fn record_fault(&mut self, kind: &'static str) {
         *self.faults.entry(kind).or_default() += 1;
     }
 
     /// Counts the outcome of a job. `poisoned` is whether the job had a poison shard.
-    pub(super) fn ended(&mut self, outcome: &Outcome, poisoned: bool) {
+    pub(super) fn record_outcome(&mut self, outcome: &JobOutcome, poisoned: bool) {
         let kind = match outcome {
-            Outcome::Succeeded { .. } => "succeeded",
-            Outcome::Cancelled => "cancelled",
-            Outcome::Failed { kind: FailKind::Deadline, .. } => "failed: deadline exceeded",
-            Outcome::Failed { kind: FailKind::Data, .. } if poisoned => "failed: poison shard",
-            Outcome::Failed { kind: FailKind::Data, message, .. } if message.contains("ended") => "failed: shard wrongly suspected",
-            Outcome::Failed { kind: FailKind::Data, .. } => "failed: spill disk full",
-            Outcome::Failed { .. } => "failed: other reason",
+            JobOutcome::Succeeded { .. } => "succeeded",
+            JobOutcome::Cancelled => "cancelled",
+            JobOutcome::Failed { kind: FailKind::Deadline, .. } => "failed: deadline exceeded",
+            JobOutcome::Failed { kind: FailKind::Data, .. } if poisoned => "failed: poison shard",
+            JobOutcome::Failed { kind: FailKind::Data, message, .. } if message.contains("crashed") => {
+                "failed: shard wrongly suspected"
+            }
+            JobOutcome::Failed { kind: FailKind::Data, .. } => "failed: spill disk full",
+            JobOutcome::Failed { .. } => "failed: other reason",
         };
-        *self.ends.entry(kind).or_default() += 1;
+        *self.outcomes.entry(kind).or_default() += 1;
     }
 
-    fn add(&mut self, other: &Counts) {
+    fn add(&mut self, other: &SimulationCounts) {
         self.events += other.events;
-        self.decisions += other.decisions;
+        self.scheduler_events += other.scheduler_events;
         self.steps += other.steps;
-        self.refused += other.refused;
+        self.rejected_blocks += other.rejected_blocks;
         self.checkpoints += other.checkpoints;
         self.resumed += other.resumed;
         self.coordinator_restarts += other.coordinator_restarts;
@@ -70,55 +72,59 @@ impl Counts {
         for (kind, count) in &other.faults {
             *self.faults.entry(kind).or_default() += count;
         }
-        for (kind, count) in &other.ends {
-            *self.ends.entry(kind).or_default() += count;
+        for (kind, count) in &other.outcomes {
+            *self.outcomes.entry(kind).or_default() += count;
         }
     }
 }
 
 /// The result of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct SimulationResult {
     /// The seed.
     pub seed: u64,
     /// The name of the run's profile.
-    pub character: &'static str,
+    pub profile: &'static str,
     /// The hash of the whole trace.
     pub hash: u64,
     /// The number of lines in the trace.
     pub lines: u64,
     /// The run's counters.
-    pub counts: Counts,
+    pub counts: SimulationCounts,
     /// The first invariant violation, if any.
-    pub failure: Option<Failure>,
+    pub failure: Option<SimulationFailure>,
 }
 
 /// An invariant violation, with the information needed to replay it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct SimulationFailure {
     /// The seed.
     pub seed: u64,
     /// The name of the run's profile.
-    pub character: &'static str,
+    pub profile: &'static str,
     /// The name of the violated invariant.
     pub invariant: &'static str,
     /// A description of the violation.
-    pub what: String,
+    pub description: String,
     /// The simulated time of the violation, in microseconds.
     pub at: u64,
     /// The deliberate bug that was injected, if any.
-    pub mutation: Option<Mutation>,
+    pub mutation: Option<SimMutation>,
     /// The last lines of the trace.
-    pub last: Vec<String>,
+    pub trace_tail: Vec<String>,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for SimulationFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for line in &self.last {
+        for line in &self.trace_tail {
             writeln!(f, "{line}")?;
         }
         let seconds = self.at as f64 / 1e6;
-        writeln!(f, "seed {} ({}) violates `{}` after {seconds:.3} s: {}", self.seed, self.character, self.invariant, self.what)?;
+        writeln!(
+            f,
+            "seed {} ({}) violates `{}` after {seconds:.3} s: {}",
+            self.seed, self.profile, self.invariant, self.description
+        )?;
         let mutation = self.mutation.map_or_else(String::new, |mutation| format!(" --mutation {}", mutation.name()));
         write!(f, "replay: cargo run -p sheaf-tests --features tools --bin simulate -- --seed {}{mutation} --trace", self.seed)
     }
@@ -126,42 +132,42 @@ impl fmt::Display for Failure {
 
 /// The aggregated results of many runs.
 #[derive(Debug, Clone, Default)]
-pub struct Summary {
+pub struct SimulationSummary {
     /// The number of runs.
     pub runs: u64,
     /// The number of runs, by profile.
-    pub characters: BTreeMap<&'static str, u64>,
+    pub profiles: BTreeMap<&'static str, u64>,
     /// The sums of the runs' counters.
-    pub counts: Counts,
+    pub counts: SimulationCounts,
     /// The simulated time of the longest run, in microseconds.
     pub longest: u64,
     /// The number of failed runs, by invariant.
     pub failed: BTreeMap<&'static str, u64>,
     /// The first few failures of each invariant, sorted by seed.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<SimulationFailure>,
 }
 
-impl Summary {
-    fn add(&mut self, verdict: Verdict) {
+impl SimulationSummary {
+    fn add(&mut self, result: SimulationResult) {
         self.runs += 1;
-        *self.characters.entry(verdict.character).or_default() += 1;
-        self.counts.add(&verdict.counts);
-        self.longest = self.longest.max(verdict.counts.simulated);
-        if let Some(failure) = verdict.failure {
+        *self.profiles.entry(result.profile).or_default() += 1;
+        self.counts.add(&result.counts);
+        self.longest = self.longest.max(result.counts.simulated);
+        if let Some(failure) = result.failure {
             *self.failed.entry(failure.invariant).or_default() += 1;
             self.failures.push(failure);
             self.failures.sort_by_key(|failure| failure.seed);
-            let mut kept: BTreeMap<&'static str, usize> = BTreeMap::new();
+            let mut seen: BTreeMap<&'static str, usize> = BTreeMap::new();
             self.failures.retain(|failure| {
-                let count = kept.entry(failure.invariant).or_default();
+                let count = seen.entry(failure.invariant).or_default();
                 *count += 1;
-                *count <= KEEP
+                *count <= MAX_FAILURES_PER_INVARIANT
             });
         }
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for SimulationSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = &self.counts;
         let hours = counts.simulated as f64 / 3.6e9;
@@ -172,9 +178,9 @@ impl fmt::Display for Summary {
             line(&format!("  violating `{invariant}`"), count.to_string())?;
         }
         line("events", counts.events.to_string())?;
-        line("scheduler events", counts.decisions.to_string())?;
+        line("scheduler events", counts.scheduler_events.to_string())?;
         line("steps completed", counts.steps.to_string())?;
-        line("blocks rejected", counts.refused.to_string())?;
+        line("blocks rejected", counts.rejected_blocks.to_string())?;
         line("checkpoints committed", counts.checkpoints.to_string())?;
         line("jobs resumed from a checkpoint", counts.resumed.to_string())?;
         line("coordinator restarts", counts.coordinator_restarts.to_string())?;
@@ -184,11 +190,11 @@ impl fmt::Display for Summary {
         for (kind, count) in &counts.faults {
             line(&format!("  {kind}"), count.to_string())?;
         }
-        line("jobs ended", counts.ends.values().sum::<u64>().to_string())?;
-        for (kind, count) in &counts.ends {
+        line("jobs ended", counts.outcomes.values().sum::<u64>().to_string())?;
+        for (kind, count) in &counts.outcomes {
             line(&format!("  {kind}"), count.to_string())?;
         }
-        for (kind, count) in &self.characters {
+        for (kind, count) in &self.profiles {
             line(&format!("runs with profile {kind}"), count.to_string())?;
         }
         Ok(())
@@ -197,18 +203,18 @@ impl fmt::Display for Summary {
 
 /// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads. If `until_failure` is set, it stops after
 /// the first failure.
-pub fn many(first: u64, runs: u64, threads: usize, mutation: Option<Mutation>, until_failure: bool) -> Summary {
+pub fn run_seeds(first: u64, runs: u64, threads: usize, mutation: Option<SimMutation>, until_failure: bool) -> SimulationSummary {
     let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));
-    let summary = Mutex::new(Summary::default());
+    let summary = Mutex::new(SimulationSummary::default());
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + runs {
                 return;
             }
-            let verdict = run(seed, mutation, false);
-            stop.fetch_or(until_failure && verdict.failure.is_some(), Ordering::Relaxed);
-            summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(verdict);
+            let result = run_seed(seed, mutation, false);
+            stop.fetch_or(until_failure && result.failure.is_some(), Ordering::Relaxed);
+            summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(result);
         }
     };
     std::thread::scope(|scope| {

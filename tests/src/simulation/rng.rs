@@ -3,7 +3,7 @@
 
 /// A stream of random numbers that is determined by a seed and a purpose.
 #[derive(Debug, Clone)]
-pub(crate) struct Rng {
+pub(crate) struct SeededRng {
     state: u64,
 }
 
@@ -13,11 +13,11 @@ pub(super) fn fnv(start: u64, bytes: &[u8]) -> u64 {
 }
 
 /// The initial value of FNV-1a.
-pub(super) const FNV: u64 = 0xcbf2_9ce4_8422_2325;
+pub(super) const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
-impl Rng {
+impl SeededRng {
     pub fn new(seed: u64, purpose: &str) -> Self {
-        let mut rng = Self { state: seed ^ fnv(FNV, purpose.as_bytes()) };
+        let mut rng = Self { state: seed ^ fnv(FNV_OFFSET_BASIS, purpose.as_bytes()) };
         // Mix once, so that consecutive seeds produce unrelated streams.
         rng.state = rng.next();
         rng
@@ -63,15 +63,15 @@ mod tests {
 
     #[test]
     fn streams_are_functions_of_seed_and_purpose() {
-        let draw = |seed, purpose| Rng::new(seed, purpose).next();
+        let draw = |seed, purpose| SeededRng::new(seed, purpose).next();
         assert_eq!(draw(1, "a"), draw(1, "a"));
         assert_ne!(draw(1, "a"), draw(1, "b"));
         assert_ne!(draw(1, "a"), draw(2, "a"));
     }
 
     #[test]
-    fn draws_stay_in_their_range() {
-        let mut rng = Rng::new(7, "range");
+    fn samples_stay_in_range() {
+        let mut rng = SeededRng::new(7, "range");
         for _ in 0..1000 {
             assert!((3..=5).contains(&rng.between(3, 5)) && rng.below(4) < 4 && rng.signed().abs() <= 1.0);
         }

@@ -3,251 +3,265 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use sheaf_cluster::{Event, JobId, WorkerId};
+use sheaf_cluster::{JobId, SchedulerEvent, WorkerId};
 
-use super::agenda::{Agenda, Happening, Owner, SECOND};
-use super::character::Character;
-use super::clients::{Client, Errand};
-use super::coordinator::Coordinator;
-use super::disk::{Disk, Store};
-use super::invariants::{Breach, Fact, Watch};
-use super::mutation::Mutation;
-use super::network::Network;
-use super::problem::Payload;
-use super::report::{Counts, Failure, Verdict};
-use super::rng::Rng;
-use super::trace::Trace;
-use super::worker::Machine;
+use super::clients::{ClientAction, SimClient};
+use super::coordinator::CoordinatorMachine;
+use super::disk::{SimLogDisk, SimObjectStore};
+use super::event_queue::{EventOwner, SECOND, SimEvent, SimEventQueue};
+use super::invariants::{InvariantChecker, InvariantViolation, SimObservation};
+use super::mutation::SimMutation;
+use super::network::SimNetwork;
+use super::problem::BlockPayload;
+use super::profile::RunProfile;
+use super::report::{SimulationCounts, SimulationFailure, SimulationResult};
+use super::rng::SeededRng;
+use super::trace::SimTrace;
+use super::worker::WorkerMachine;
 
 /// The time after the chaos period within which every job must end, in microseconds.
-pub(super) const HEALS_WITHIN: u64 = 120 * SECOND;
+pub(super) const RECOVERY_TIME_LIMIT: u64 = 120 * SECOND;
 
 /// All machines, clients and pending events of one run.
-pub(super) struct World {
+pub(super) struct SimWorld {
     pub now: u64,
-    pub agenda: Agenda,
-    pub trace: Trace,
-    pub chaos: Rng,
-    pub character: Character,
-    pub network: Network,
-    pub store: Store,
-    pub coordinator: Coordinator,
-    pub machines: Vec<Machine>,
-    pub clients: Vec<Client>,
-    pub watch: Watch,
-    pub counts: Counts,
-    pub mutation: Option<Mutation>,
-    pub is_calm: bool,
+    pub queue: SimEventQueue,
+    pub trace: SimTrace,
+    pub fault_rng: SeededRng,
+    pub profile: RunProfile,
+    pub network: SimNetwork,
+    pub store: SimObjectStore,
+    pub coordinator: CoordinatorMachine,
+    pub machines: Vec<WorkerMachine>,
+    pub clients: Vec<SimClient>,
+    pub checker: InvariantChecker,
+    pub counts: SimulationCounts,
+    pub mutation: Option<SimMutation>,
+    pub chaos_ended: bool,
     pub next_job: u64,
     /// The events that are queued for the scheduler. The first one is being processed.
-    pub inbox: VecDeque<(Event, Option<(WorkerId, Payload)>)>,
+    pub inbox: VecDeque<(SchedulerEvent, Option<(WorkerId, BlockPayload)>)>,
     /// The time at which the drivers will have received all messages sent so far.
-    pub drivers_free: u64,
+    pub drivers_busy_until: u64,
 }
 
 /// Runs the simulation for one seed. If `trace` is set, every line of the trace is printed.
-pub fn run(seed: u64, mutation: Option<Mutation>, trace: bool) -> Verdict {
-    let mut world = World::new(seed, mutation, trace);
-    let ended = catch_unwind(AssertUnwindSafe(|| world.go()));
-    if let Err(panic) = ended {
+pub fn run_seed(seed: u64, mutation: Option<SimMutation>, trace: bool) -> SimulationResult {
+    let mut world = SimWorld::new(seed, mutation, trace);
+    let result = catch_unwind(AssertUnwindSafe(|| world.run_to_completion()));
+    if let Err(panic) = result {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        world.violated("no panics", text.unwrap_or_else(|| "a panic without a message".to_owned()));
+        world.report_violation("no panics", text.unwrap_or_else(|| "a panic without a message".to_owned()));
     }
-    world.verdict(seed)
+    world.into_result(seed)
 }
 
-impl World {
-    fn new(seed: u64, mutation: Option<Mutation>, print: bool) -> Self {
-        let mut rng = Rng::new(seed, "character");
-        let character = Character::draw(&mut rng);
-        let network = Network::new(Rng::new(seed, "network"), character.delay, character.laggards, character.duplicates);
-        let mut people = Rng::new(seed, "clients");
-        let clients = (0..character.clients).map(|n| Client::new(n, &mut people, character.poison, character.deadlines));
+impl SimWorld {
+    fn new(seed: u64, mutation: Option<SimMutation>, print: bool) -> Self {
+        let mut rng = SeededRng::new(seed, "character");
+        let profile = RunProfile::random(&mut rng);
+        let network = SimNetwork::new(
+            SeededRng::new(seed, "network"),
+            profile.delay,
+            profile.slow_messages_per_mille,
+            profile.duplicate_calls_per_mille,
+        );
+        let mut client_rng = SeededRng::new(seed, "clients");
+        let clients = (0..profile.clients).map(|n| SimClient::new(n, &mut client_rng, profile.poison, profile.deadlines));
         let mut world = Self {
             now: 0,
-            agenda: Agenda::default(),
-            trace: Trace::new(print),
-            chaos: Rng::new(seed, "chaos"),
+            queue: SimEventQueue::default(),
+            trace: SimTrace::new(print),
+            fault_rng: SeededRng::new(seed, "chaos"),
             network,
-            store: Store::new(Rng::new(seed, "store")),
-            coordinator: Coordinator::new(Disk::new(Rng::new(seed, "disk"))),
-            machines: (0..character.workers).map(|_| Machine::new(rng.between(1, 4) as u32, rng.between(700, 1300))).collect(),
+            store: SimObjectStore::new(SeededRng::new(seed, "store")),
+            coordinator: CoordinatorMachine::new(SimLogDisk::new(SeededRng::new(seed, "disk"))),
+            machines: (0..profile.workers)
+                .map(|_| WorkerMachine::new(rng.between(1, 4) as u32, rng.between(700, 1300)))
+                .collect(),
             clients: clients.collect(),
-            watch: Watch::default(),
-            counts: Counts::default(),
+            checker: InvariantChecker::default(),
+            counts: SimulationCounts::default(),
             mutation,
-            is_calm: false,
+            chaos_ended: false,
             next_job: 0,
             inbox: VecDeque::new(),
-            drivers_free: 0,
-            character,
+            drivers_busy_until: 0,
+            profile,
         };
-        note!(world, "seed {seed}: {:?}", world.character);
-        world.prepare(&mut people);
+        note!(world, "seed {seed}: {:?}", world.profile);
+        world.schedule_initial_events(&mut client_rng);
         world
     }
 
-    fn prepare(&mut self, people: &mut Rng) {
+    fn schedule_initial_events(&mut self, client_rng: &mut SeededRng) {
         self.boot_coordinator();
         for machine in 0..self.machines.len() {
             self.boot_worker(machine);
         }
         for client in 0..self.clients.len() {
-            let at = people.below(self.character.storm * 2 / 3);
-            self.agenda.push(at, Owner::Nature, Happening::Client(client, Errand::Submit));
+            let at = client_rng.below(self.profile.chaos_duration * 2 / 3);
+            self.queue.push(at, EventOwner::Environment, SimEvent::Client(client, ClientAction::Submit));
         }
-        if !self.character.faults.is_empty() {
-            self.agenda.push(self.chaos.below(2 * self.character.every), Owner::Nature, Happening::Strike);
+        if !self.profile.faults.is_empty() {
+            self.queue.push(
+                self.fault_rng.below(2 * self.profile.fault_interval),
+                EventOwner::Environment,
+                SimEvent::InjectFault,
+            );
         }
-        self.agenda.push(self.character.storm, Owner::Nature, Happening::Calm);
+        self.queue.push(self.profile.chaos_duration, EventOwner::Environment, SimEvent::EndChaos);
     }
 
     /// Delivers events until an invariant is violated, the time limit is reached, or all clients are done after the
     /// chaos period.
-    fn go(&mut self) {
-        let end = self.character.storm + HEALS_WITHIN;
-        while self.watch.breach.is_none() && !(self.is_calm && self.clients.iter().all(Client::is_done)) {
-            let Some((at, owner, what)) = self.agenda.pop() else { break };
+    fn run_to_completion(&mut self) {
+        let end = self.profile.chaos_duration + RECOVERY_TIME_LIMIT;
+        while self.checker.violation.is_none() && !(self.chaos_ended && self.clients.iter().all(SimClient::is_done)) {
+            let Some((at, owner, event)) = self.queue.pop() else { break };
             if at > end {
                 break;
             }
             self.now = at;
             self.counts.events += 1;
-            if let Some((owner, what)) = self.is_held(owner, what) {
-                self.deliver(owner, what);
+            if let Some((owner, event)) = self.hold_if_partitioned(owner, event) {
+                self.deliver(owner, event);
             }
         }
-        let unfinished = self.unfinished();
-        self.watch.see(&Fact::Over { unfinished: &unfinished });
+        let unfinished = self.describe_unfinished();
+        self.checker.observe(&SimObservation::RunEnded { unfinished: &unfinished });
     }
 
-    fn unfinished(&self) -> Vec<String> {
-        let waits = |job: &JobId| {
-            let mind = self.coordinator.process.as_ref()?.mind.as_ref()?;
-            mind.engine.waiting(job).map(|waiting| waiting.to_string())
+    fn describe_unfinished(&self) -> Vec<String> {
+        let waiting_reason = |job: &JobId| {
+            let scheduler = self.coordinator.process.as_ref()?.scheduler.as_ref()?;
+            scheduler.engine.waiting(job).map(|waiting| waiting.to_string())
         };
-        let left = self.clients.iter().enumerate().filter(|(_, client)| !client.is_done());
-        let tell = |(number, client): (usize, &Client)| match &client.job {
-            Some(job) => format!("{job} of client {number}, which {}", waits(job).unwrap_or_else(|| "is still running".to_owned())),
+        let remaining = self.clients.iter().enumerate().filter(|(_, client)| !client.is_done());
+        let describe = |(number, client): (usize, &SimClient)| match &client.job {
+            Some(job) => format!(
+                "{job} of client {number}, which {}",
+                waiting_reason(job).unwrap_or_else(|| "is still running".to_owned())
+            ),
             None => format!("the submission of client {number}"),
         };
-        left.map(tell).collect()
+        remaining.map(describe).collect()
     }
 
     /// Delivers an event to its owner. The event is dropped if the owner is dead, and deferred if it is suspended.
-    pub fn deliver(&mut self, owner: Owner, what: Happening) {
+    pub fn deliver(&mut self, owner: EventOwner, event: SimEvent) {
         let (alive, backlog) = match owner {
-            Owner::Nature => (true, None),
-            Owner::Coordinator(incarnation) => (
+            EventOwner::Environment => (true, None),
+            EventOwner::Coordinator(incarnation) => (
                 self.coordinator.process.is_some() && self.coordinator.incarnation == incarnation,
                 self.coordinator.backlog.as_mut(),
             ),
-            Owner::Worker(machine, incarnation) => {
-                let place = &mut self.machines[machine];
-                (place.is_up() && place.incarnation == incarnation, place.backlog.as_mut())
+            EventOwner::Worker(machine, incarnation) => {
+                let host = &mut self.machines[machine];
+                (host.is_up() && host.incarnation == incarnation, host.backlog.as_mut())
             }
         };
         match (alive, backlog) {
             (false, _) => {}
-            (true, Some(backlog)) => backlog.push((owner, what)),
-            (true, None) => self.happen(owner, what),
+            (true, Some(backlog)) => backlog.push((owner, event)),
+            (true, None) => self.dispatch(owner, event),
         }
     }
 
-    fn happen(&mut self, owner: Owner, what: Happening) {
-        match (owner, what) {
-            (_, Happening::Frame { connection, up: true }) => {
-                let wire = self.network.connections.get_mut(&connection);
-                if let Some(frame) = wire.filter(|wire| wire.coordinator_side).and_then(|wire| wire.up.pop_front()) {
-                    self.coordinator_hears(connection, frame);
+    fn dispatch(&mut self, owner: EventOwner, event: SimEvent) {
+        match (owner, event) {
+            (_, SimEvent::Frame { connection, up: true }) => {
+                let link = self.network.connections.get_mut(&connection);
+                if let Some(frame) = link.filter(|link| link.coordinator_side).and_then(|link| link.up.pop_front()) {
+                    self.handle_worker_frame(connection, frame);
                 }
             }
-            (Owner::Worker(machine, _), Happening::Frame { connection, up: false }) => {
-                let wire = self.network.connections.get_mut(&connection);
-                if let Some(frame) = wire.filter(|wire| wire.worker_side).and_then(|wire| wire.down.pop_front()) {
-                    self.worker_hears(machine, connection, frame);
+            (EventOwner::Worker(machine, _), SimEvent::Frame { connection, up: false }) => {
+                let link = self.network.connections.get_mut(&connection);
+                if let Some(frame) = link.filter(|link| link.worker_side).and_then(|link| link.down.pop_front()) {
+                    self.handle_coordinator_frame(machine, connection, frame);
                 }
             }
-            (Owner::Worker(machine, _), what) => self.happen_to_worker(machine, what),
-            (_, what) => self.happen_elsewhere(owner, what),
+            (EventOwner::Worker(machine, _), event) => self.dispatch_to_worker(machine, event),
+            (_, event) => self.dispatch_other(owner, event),
         }
     }
 
-    fn happen_to_worker(&mut self, machine: usize, what: Happening) {
-        match what {
-            Happening::Reply { connection, call, reply } => self.reply_arrives(machine, connection, call, reply),
-            Happening::Broken { connection } => self.drop_session(machine, connection),
-            Happening::Connect => self.dial(machine),
-            Happening::Beat { connection } => self.beat(machine, connection),
-            Happening::Opened { connection, stage, token } => self.stage_opened(machine, connection, stage, token),
-            Happening::Computed { connection, task } => self.computed(machine, connection, task),
-            Happening::GiveUp => self.kill_worker(machine, false),
-            other => self.violated("protocol", format!("unexpected event for a worker: {other:?}")),
+    fn dispatch_to_worker(&mut self, machine: usize, event: SimEvent) {
+        match event {
+            SimEvent::Reply { connection, call, reply } => self.handle_call_response(machine, connection, call, reply),
+            SimEvent::ConnectionClosed { connection } => self.drop_session(machine, connection),
+            SimEvent::Connect => self.connect_worker(machine),
+            SimEvent::HeartbeatDue { connection } => self.send_heartbeat(machine, connection),
+            SimEvent::StageOpened { connection, stage, token } => self.confirm_stage_opened(machine, connection, stage, token),
+            SimEvent::Computed { connection, task } => self.finish_task(machine, connection, task),
+            SimEvent::DrainTimeout => self.kill_worker(machine, false),
+            other => self.report_violation("protocol", format!("unexpected event for a worker: {other:?}")),
         }
     }
 
-    fn happen_elsewhere(&mut self, owner: Owner, what: Happening) {
-        match what {
-            Happening::Call(call) if self.coordinator.backlog.is_some() && owner == Owner::Nature => {
-                self.deliver(self.coordinator.owner(), Happening::Call(call));
+    fn dispatch_other(&mut self, owner: EventOwner, event: SimEvent) {
+        match event {
+            SimEvent::Call(call) if self.coordinator.backlog.is_some() && owner == EventOwner::Environment => {
+                self.deliver(self.coordinator.owner(), SimEvent::Call(call));
             }
-            Happening::Call(call) => self.called(call),
-            Happening::Broken { connection } => self.stream_broke(connection),
-            Happening::Keepalive { machine, cut } => self.keepalive(machine, cut),
-            Happening::Tick => self.tick(),
-            Happening::Synced => {
-                if !self.dies_here() {
-                    self.synced();
+            SimEvent::Call(call) => self.handle_worker_call(call),
+            SimEvent::ConnectionClosed { connection } => self.handle_stream_closed(connection),
+            SimEvent::KeepaliveTimeout { machine, partition: cut } => self.handle_keepalive_timeout(machine, cut),
+            SimEvent::Tick => self.tick(),
+            SimEvent::LogSynced => {
+                if !self.maybe_crash_coordinator() {
+                    self.handle_log_synced();
                 }
             }
-            Happening::Host { stage, life } => self.host_turns(&stage, life),
-            Happening::Done(then) => {
-                if !self.dies_here() {
-                    self.go_on(then, None);
+            SimEvent::AggregatorTurn { stage, driver_id: life } => self.run_aggregator(&stage, life),
+            SimEvent::Continue(continuation) => {
+                if !self.maybe_crash_coordinator() {
+                    self.run_continuation(continuation, None);
                 }
             }
-            Happening::Strike => self.strike(),
-            Happening::Calm => self.calm_down(),
-            Happening::Mend(mend) => self.mend(mend),
-            Happening::Client(client, errand) => self.client_acts(client, errand),
-            Happening::Request { client, number, request } => self.requested(client, number, request),
-            Happening::Answer { client, number, job, answer } => self.client_hears(client, number, job, answer),
-            other => self.violated("protocol", format!("unexpected event: {other:?}")),
+            SimEvent::InjectFault => self.inject_random_fault(),
+            SimEvent::EndChaos => self.end_chaos(),
+            SimEvent::Repair(repair) => self.repair(repair),
+            SimEvent::Client(client, action) => self.run_client_action(client, action),
+            SimEvent::Request { client, number, request } => self.handle_client_request(client, number, request),
+            SimEvent::Response { client, number, job, response } => self.handle_client_response(client, number, job, response),
+            other => self.report_violation("protocol", format!("unexpected event: {other:?}")),
         }
     }
 
     /// Randomly crashes the coordinator between two writes, such as between storing an object and committing its
     /// pointer. Returns whether it crashed.
-    fn dies_here(&mut self) -> bool {
-        let dies = !self.is_calm && self.chaos.chance(self.character.crash_points);
+    fn maybe_crash_coordinator(&mut self) -> bool {
+        let dies = !self.chaos_ended && self.fault_rng.chance(self.profile.crash_points);
         if dies && self.crash_coordinator() {
-            self.counts.fault("coordinator killed between two writes");
+            self.counts.record_fault("coordinator killed between two writes");
         }
         dies
     }
 
     /// Records a violation that the simulation itself detected, unless there is an earlier one.
-    pub fn violated(&mut self, invariant: &'static str, what: String) {
-        if self.watch.breach.is_none() {
-            self.watch.breach = Some(Breach { invariant, what });
+    pub fn report_violation(&mut self, invariant: &'static str, description: String) {
+        if self.checker.violation.is_none() {
+            self.checker.violation = Some(InvariantViolation { invariant, description });
         }
     }
 
-    fn verdict(mut self, seed: u64) -> Verdict {
+    fn into_result(mut self, seed: u64) -> SimulationResult {
         self.counts.simulated = self.now;
-        let failure = self.watch.breach.take().map(|breach| Failure {
+        let failure = self.checker.violation.take().map(|violation| SimulationFailure {
             seed,
-            character: self.character.name,
-            invariant: breach.invariant,
-            what: breach.what,
+            profile: self.profile.name,
+            invariant: violation.invariant,
+            description: violation.description,
             at: self.now,
             mutation: self.mutation,
-            last: self.trace.last(),
+            trace_tail: self.trace.tail(),
         });
-        Verdict {
+        SimulationResult {
             seed,
-            character: self.character.name,
+            profile: self.profile.name,
             hash: self.trace.hash(),
             lines: self.trace.lines(),
             counts: self.counts,

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use sheaf_tests::cluster::Node;
+use sheaf_tests::cluster::NodeProcess;
 use sheaf_tests::process::wait_for;
-use sheaf_tests::{Outcome, Sheaf, write_parts};
+use sheaf_tests::{ProcessOutput, SheafRunner, write_parts};
 
 /// The TLS flags of the client `ada`.
-const ADA: [&str; 6] = ["--tls-ca", "ca.pem", "--tls-cert", "ada.pem", "--tls-key", "ada.key"];
+const CLIENT_TLS_FLAGS: [&str; 6] = ["--tls-ca", "ca.pem", "--tls-cert", "ada.pem", "--tls-key", "ada.key"];
 
 const JOB: &str = "version: 1
 name: guarded
@@ -27,42 +27,42 @@ train: {algorithm: logistic_regression, l2: 0.001}
 publish: {model: guarded}
 ";
 
-fn sheaf() -> Sheaf {
-    let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+fn sheaf() -> SheafRunner {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     write_parts(&sheaf.folder().join("data"), 3, 2000);
     sheaf.write("job.yaml", JOB);
     sheaf
 }
 
-fn run(sheaf: &Sheaf, arguments: &[&str]) -> Outcome {
+fn run(sheaf: &SheafRunner, arguments: &[&str]) -> ProcessOutput {
     let mut command = sheaf.command(arguments);
     command.env("HOME", sheaf.folder()).env("XDG_CONFIG_HOME", sheaf.folder().join("config"));
-    sheaf_tests::process::finish(command)
+    sheaf_tests::process::run_to_completion(command)
 }
 
 /// Starts a cluster process that logs at the trace level to `NAME.log`. It is killed on drop.
-fn start(sheaf: &Sheaf, name: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Node {
+fn start(sheaf: &SheafRunner, name: &str, arguments: &[&str], environment: &[(&str, &str)]) -> NodeProcess {
     let mut command = sheaf.command(arguments);
     command.env("HOME", sheaf.folder()).env("XDG_CONFIG_HOME", sheaf.folder().join("config"));
     command.env("SHEAF_LOG", "trace").envs(environment.iter().copied());
-    Node::start(name, command, &sheaf.folder().join(format!("{name}.log")))
+    NodeProcess::start(name, command, &sheaf.folder().join(format!("{name}.log")))
 }
 
 /// Waits for the coordinator to start, and returns its port.
-fn port(sheaf: &Sheaf, coordinator: &mut Node) -> u16 {
+fn port(sheaf: &SheafRunner, coordinator: &mut NodeProcess) -> u16 {
     wait_for("the coordinator's address", || {
-        assert!(coordinator.exited().is_none(), "the coordinator ended:\n{}", coordinator.tail(30));
+        assert!(coordinator.exit_status().is_none(), "the coordinator ended:\n{}", coordinator.tail(30));
         let text = std::fs::read_to_string(sheaf.folder().join("address")).ok()?;
         text.trim().rsplit(':').next()?.parse().ok()
     })
 }
 
 /// Collects the names of the files under `folder` that contain `needle`.
-fn holding(folder: &Path, needle: &[u8], found: &mut Vec<String>) {
+fn find_files_containing(folder: &Path, needle: &[u8], found: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         let path = entry.path();
         if path.is_dir() {
-            holding(&path, needle, found);
+            find_files_containing(&path, needle, found);
         } else if std::fs::read(&path).unwrap_or_default().windows(needle.len()).any(|window| window == needle) {
             found.push(path.file_name().unwrap().to_string_lossy().into_owned());
         }
@@ -70,15 +70,15 @@ fn holding(folder: &Path, needle: &[u8], found: &mut Vec<String>) {
 }
 
 /// A coordinator that listens on all interfaces with TLS, and two workers that enrolled with join tokens.
-pub struct Guarded {
-    pub sheaf: Sheaf,
+pub struct TlsCluster {
+    pub sheaf: SheafRunner,
     pub tokens: Vec<String>,
     address: String,
-    coordinator: Node,
-    workers: Vec<Node>,
+    coordinator: NodeProcess,
+    workers: Vec<NodeProcess>,
 }
 
-impl Guarded {
+impl TlsCluster {
     /// Sets up the cluster as documented, and waits until both workers have joined.
     pub fn start() -> Self {
         Self::start_on(Ipv4Addr::LOCALHOST.into())
@@ -102,17 +102,17 @@ impl Guarded {
         );
         let mut coordinator = start(&sheaf, "coordinator", &served.split_whitespace().collect::<Vec<_>>(), &[]);
         let address = SocketAddr::from((host, port(&sheaf, &mut coordinator))).to_string();
-        let mut guarded = Self { sheaf, tokens, address, coordinator, workers: Vec::new() };
+        let mut cluster = Self { sheaf, tokens, address, coordinator, workers: Vec::new() };
         for number in 1..=2 {
-            let arguments = guarded.join(number, &format!("token-{number}"));
+            let arguments = cluster.join(number, &format!("token-{number}"));
             let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            guarded.workers.push(start(&guarded.sheaf, &format!("worker-{number}"), &arguments, &[]));
+            cluster.workers.push(start(&cluster.sheaf, &format!("worker-{number}"), &arguments, &[]));
         }
         wait_for("both workers to join", || {
-            let status = guarded.ask(&["cluster", "status", "-o", "json"]).succeeded();
+            let status = cluster.run_as_client(&["cluster", "status", "-o", "json"]).succeeded();
             (status.json()["workers"].as_array()?.len() == 2).then_some(())
         });
-        guarded
+        cluster
     }
 
     /// Returns the arguments of a worker that enrolls with the token in the file `token`.
@@ -124,13 +124,13 @@ impl Guarded {
     }
 
     /// Runs a command against the cluster with a client certificate.
-    pub fn ask(&self, arguments: &[&str]) -> Outcome {
-        self.ask_as(&ADA, arguments)
+    pub fn run_as_client(&self, arguments: &[&str]) -> ProcessOutput {
+        self.run_with_credentials(&CLIENT_TLS_FLAGS, arguments)
     }
 
     /// Runs a command against the cluster with the given credential flags.
-    fn ask_as(&self, proof: &[&str], arguments: &[&str]) -> Outcome {
-        run(&self.sheaf, &[arguments, proof, &["--addr", &self.address]].concat())
+    fn run_with_credentials(&self, credentials: &[&str], arguments: &[&str]) -> ProcessOutput {
+        run(&self.sheaf, &[arguments, credentials, &["--addr", &self.address]].concat())
     }
 
     /// Returns the log of a cluster process so far.
@@ -139,7 +139,7 @@ impl Guarded {
     }
 
     /// Sends SIGTERM to each process, workers first, and waits for it to exit.
-    pub fn end(self) -> Sheaf {
+    pub fn end(self) -> SheafRunner {
         for mut node in self.workers.into_iter().chain([self.coordinator]) {
             node.signal(rustix::process::Signal::TERM);
             assert!(node.wait(Duration::from_secs(60)).success(), "{}", node.tail(30));
@@ -150,40 +150,40 @@ impl Guarded {
 
 #[test]
 fn a_job_over_tls_with_enrolled_workers_gives_the_plain_model_and_leaves_no_secret() {
-    let guarded = Guarded::start();
-    let tokens = guarded.tokens.clone();
-    let trained = guarded.ask(&["submit", "job.yaml", "--watch", "-o", "json", "--quiet"]).succeeded();
-    let plain = run(&guarded.sheaf, &["run", "job.yaml", "--store", "plain", "-o", "json", "--quiet"]).succeeded();
+    let cluster = TlsCluster::start();
+    let tokens = cluster.tokens.clone();
+    let trained = cluster.run_as_client(&["submit", "job.yaml", "--watch", "-o", "json", "--quiet"]).succeeded();
+    let plain = run(&cluster.sheaf, &["run", "job.yaml", "--store", "plain", "-o", "json", "--quiet"]).succeeded();
     assert_eq!(trained.sha256(), plain.sha256());
 
     // A used token does not admit a third worker.
-    let third = guarded.join(3, "token-1");
-    let refused = run(&guarded.sheaf, &third.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(refused.code, 4, "{refused:?}");
-    assert!(refused.stderr.contains("the join token has been used already"), "{refused:?}");
+    let third = cluster.join(3, "token-1");
+    let rejected = run(&cluster.sheaf, &third.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(rejected.code, 4, "{rejected:?}");
+    assert!(rejected.stderr.contains("the join token has been used already"), "{rejected:?}");
     // The job service rejects a worker's certificate, and a caller without a certificate.
     let node = ["--tls-ca", "node-1/ca.pem", "--tls-cert", "node-1/node.pem", "--tls-key", "node-1/node.pem"];
-    let wrong = guarded.ask_as(&node, &["jobs", "list"]);
+    let wrong = cluster.run_with_credentials(&node, &["jobs", "list"]);
     assert_eq!(wrong.code, 4, "{wrong:?}");
-    assert!(wrong.stderr.contains("is for the role client; `w1` has worker"), "{wrong:?}");
-    assert_eq!(guarded.ask_as(&[], &["jobs", "list"]).code, 4);
+    assert!(wrong.stderr.contains("is for the role client, but `w1` has worker"), "{wrong:?}");
+    assert_eq!(cluster.run_with_credentials(&[], &["jobs", "list"]).code, 4);
 
-    let sheaf = guarded.end();
+    let sheaf = cluster.end();
     let folder = sheaf.folder();
     for token in &tokens {
         let signature = token.trim().rsplit('.').next().unwrap();
         let mut found = Vec::new();
-        holding(folder, signature.as_bytes(), &mut found);
+        find_files_containing(folder, signature.as_bytes(), &mut found);
         found.sort();
         assert_eq!(found.len(), 1, "a token leaked into another file: {found:?}");
         assert!(found[0].starts_with("token-"), "{found:?}");
-        assert!(!refused.stderr.contains(signature));
+        assert!(!rejected.stderr.contains(signature));
     }
     // Each key appears only in its own file.
     for key in ["pki/ca.key", "c1.key", "ada.key"] {
         let text = std::fs::read_to_string(folder.join(key)).unwrap();
         let mut found = Vec::new();
-        holding(folder, text.lines().nth(1).unwrap().as_bytes(), &mut found);
+        find_files_containing(folder, text.lines().nth(1).unwrap().as_bytes(), &mut found);
         assert_eq!(found.len(), 1, "{key}: {found:?}");
     }
 }
@@ -198,14 +198,14 @@ fn the_secret_of_a_loopback_cluster_is_in_no_log() {
     let address = format!("127.0.0.1:{}", port(&sheaf, &mut coordinator));
     let joins = format!("worker --join {address} --threads 1 --allow data --allow store");
     let _worker = start(&sheaf, "worker", &joins.split_whitespace().collect::<Vec<_>>(), &secret);
-    let ask = |arguments: &str, secret: &str| {
+    let run_client = |arguments: &str, secret: &str| {
         let arguments: Vec<&str> = arguments.split_whitespace().chain(["--addr", &address]).collect();
         let mut command = sheaf.command(&arguments);
         command.env("HOME", sheaf.folder()).env("SHEAF_SECRET", secret).env("SHEAF_LOG", "trace");
-        sheaf_tests::process::finish(command)
+        sheaf_tests::process::run_to_completion(command)
     };
-    let watched = ask("submit job.yaml --watch -o json", canary).succeeded();
-    let wrong = ask("jobs list", "another-canary-77");
+    let watched = run_client("submit job.yaml --watch -o json", canary).succeeded();
+    let wrong = run_client("jobs list", "another-canary-77");
     assert_eq!(wrong.code, 4, "{wrong:?}");
     assert!(wrong.stderr.contains("this cluster's secret is missing or wrong"), "{wrong:?}");
     let logs = ["coordinator", "worker"].map(|name| std::fs::read_to_string(sheaf.folder().join(format!("{name}.log"))).unwrap());
@@ -235,24 +235,27 @@ fn a_coordinator_that_others_could_reach_does_not_start_without_tls() {
 }
 
 #[test]
-fn pki_commands_say_what_they_made_and_what_is_in_the_way() {
+fn pki_commands_report_their_results_and_errors() {
     let sheaf = sheaf();
     let none = run(&sheaf, &["pki", "token"]);
     assert_eq!(none.code, 3, "{none:?}");
-    assert!(none.stderr.contains("there is no authority in pki; make one with `sheaf pki init`"), "{none:?}");
+    assert!(none.stderr.contains("no certificate authority found in pki; create one with `sheaf pki init`"), "{none:?}");
     run(&sheaf, &["pki", "init", "--name", "acme"]).succeeded();
     let again = run(&sheaf, &["pki", "init"]);
     assert_eq!(again.code, 2, "{again:?}");
-    assert!(again.stderr.contains("an authority is never overwritten"), "{again:?}");
+    assert!(again.stderr.contains("a certificate authority is never overwritten"), "{again:?}");
 
     let nowhere = run(&sheaf, &["pki", "issue", "--role", "coordinator", "--name", "c1"]);
     assert_eq!(nowhere.code, 2, "{nowhere:?}");
     assert!(nowhere.stderr.contains("give --host"), "{nowhere:?}");
     let issue = ["pki", "issue", "--role", "coordinator", "--name", "c1", "--host", "c1.example.net", "--host", "::1"];
     run(&sheaf, &issue).succeeded();
-    let there = run(&sheaf, &issue);
-    assert_eq!(there.code, 2, "{there:?}");
-    assert!(there.stderr.contains("c1.key exists already") || there.stderr.contains("c1.pem exists already"), "{there:?}");
+    let existing = run(&sheaf, &issue);
+    assert_eq!(existing.code, 2, "{existing:?}");
+    assert!(
+        existing.stderr.contains("c1.key already exists") || existing.stderr.contains("c1.pem already exists"),
+        "{existing:?}"
+    );
     run(&sheaf, &[&issue[..], &["--replace"]].concat()).succeeded();
 
     let shown = run(&sheaf, &["pki", "show", "c1.pem", "pki/ca.pem", "-o", "json"]).succeeded().json();

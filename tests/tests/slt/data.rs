@@ -11,7 +11,7 @@ use parquet::file::properties::WriterProperties;
 
 /// The way in which a table is split into files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Layout {
+pub enum SltFileLayout {
     /// One file per table.
     OneFile,
     /// Files of five rows, in order.
@@ -21,17 +21,18 @@ pub enum Layout {
 }
 
 /// The number of rows of `sales`.
-const SALES: i64 = 60;
+const SALES_ROWS: i64 = 60;
 
 /// Writes all tables, and returns the name and the files of each.
-pub fn write_tables(folder: &Path, layout: Layout) -> Vec<(&'static str, Vec<String>)> {
-    let tables = [("sales", sales()), ("shops", shops()), ("odd", odd()), ("wide", wide()), ("nothing", nothing())];
+pub fn write_tables(folder: &Path, layout: SltFileLayout) -> Vec<(&'static str, Vec<String>)> {
+    let tables =
+        [("sales", sales()), ("shops", shops()), ("odd", special_floats()), ("wide", wide()), ("nothing", empty_table())];
     tables.map(|(name, rows)| (name, write(folder, name, &rows, layout))).into()
 }
 
 /// `id` is unique; `item`, `qty`, `price` and `at` have ties.
 fn sales() -> RecordBatch {
-    let ids = || 0..SALES;
+    let ids = || 0..SALES_ROWS;
     let shop = |i: i64| (i % 13 != 5).then_some(["north", "south", "east"][(i * 7 % 3) as usize]);
     let item = |i: i64| ["apple", "bread", "cheese", "dates"][(i * i % 4) as usize];
     let price = |i: i64| (i % 17 != 3).then_some((i * 37 % 24) as f64 + [0.5, 0.1, 0.25][(i % 3) as usize]);
@@ -58,7 +59,7 @@ fn shops() -> RecordBatch {
 }
 
 /// Returns special floats (NaN, infinities and signed zeros), spread over groups and files.
-fn odd() -> RecordBatch {
+fn special_floats() -> RecordBatch {
     let one = [f64::NAN, 1.0, -0.0, 0.0, f64::INFINITY, -2.5, f64::NEG_INFINITY];
     let value = |i: i64| match i % 4 {
         0 => Some(one[(i / 4 % 7) as usize]),
@@ -85,7 +86,7 @@ fn wide() -> RecordBatch {
     ])
 }
 
-fn nothing() -> RecordBatch {
+fn empty_table() -> RecordBatch {
     table([
         ("id", Arc::new(Int64Array::from(Vec::<i64>::new())) as ArrayRef),
         ("x", Arc::new(Float64Array::from(Vec::<f64>::new()))),
@@ -96,17 +97,17 @@ fn table<const N: usize>(columns: [(&str, ArrayRef); N]) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, true))).unwrap()
 }
 
-fn write(folder: &Path, name: &str, rows: &RecordBatch, layout: Layout) -> Vec<String> {
+fn write(folder: &Path, name: &str, rows: &RecordBatch, layout: SltFileLayout) -> Vec<String> {
     let step = match layout {
-        Layout::OneFile => rows.num_rows().max(1),
-        Layout::ManyFiles => 5,
-        Layout::Backwards => 11,
+        SltFileLayout::OneFile => rows.num_rows().max(1),
+        SltFileLayout::ManyFiles => 5,
+        SltFileLayout::Backwards => 11,
     };
     let mut parts: Vec<_> = (0..rows.num_rows()).step_by(step).map(|i| rows.slice(i, step.min(rows.num_rows() - i))).collect();
     if parts.is_empty() {
         parts.push(rows.clone());
     }
-    if layout == Layout::Backwards {
+    if layout == SltFileLayout::Backwards {
         parts = parts.iter().rev().map(backwards).collect();
     }
     let file = |(i, part): (usize, &RecordBatch)| {

@@ -26,34 +26,35 @@ use std::sync::Mutex;
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::datatypes::{Schema, SchemaRef};
 use serde_json::Value;
-use sheaf_job::Table;
-use sheaf_tests::Cluster;
+use sheaf_job::TableSpec;
+use sheaf_tests::TestCluster;
 
-use super::Engine;
-use super::cluster::Distributed;
+use super::SqlBackend;
+use super::cluster::ClusterBackend;
 
 /// The directory of the scripts.
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/slt/files");
 
 /// A cluster backend with the files of one script.
-pub struct Reading {
+pub struct FileScriptBackend {
     /// The directory for the script's files, which the cluster may read.
     folder: PathBuf,
     state: Mutex<State>,
 }
 
 struct State {
-    cluster: Distributed,
-    tables: BTreeMap<String, Table>,
+    cluster: ClusterBackend,
+    tables: BTreeMap<String, TableSpec>,
     warnings: Vec<String>,
 }
 
-impl Reading {
+impl FileScriptBackend {
     /// Creates the backend for the script with this name.
-    pub fn new(cluster: &Cluster, name: &str) -> Self {
+    pub fn new(cluster: &TestCluster, name: &str) -> Self {
         let folder = cluster.folder().join("data").join(name);
         std::fs::create_dir(&folder).unwrap();
-        let state = State { cluster: Distributed::with(cluster, &[], 2), tables: BTreeMap::new(), warnings: Vec::new() };
+        let state =
+            State { cluster: ClusterBackend::with_tables(cluster, &[], 2), tables: BTreeMap::new(), warnings: Vec::new() };
         Self { folder, state: Mutex::new(state) }
     }
 
@@ -63,12 +64,12 @@ impl Reading {
         let (path, options) = head.split_once(' ').unwrap_or((head, "{}"));
         let to = self.folder.join(path);
         std::fs::create_dir_all(to.parent().unwrap()).unwrap();
-        std::fs::write(&to, bytes(text)).unwrap();
+        std::fs::write(&to, decode_content(text)).unwrap();
         self.add(path, options);
     }
 
     /// Executes a `KEPT` statement: `PATH {options}` of a fixture file or directory.
-    fn keep(&self, head: &str) {
+    fn copy_fixture(&self, head: &str) {
         let (path, options) = head.split_once(' ').unwrap_or((head, "{}"));
         copy(&Path::new(FOLDER).join("kept").join(path), &self.folder.join(path));
         self.add(path, options);
@@ -77,13 +78,13 @@ impl Reading {
     fn add(&self, path: &str, options: &str) {
         let first = path.split('/').next().unwrap();
         let name = first.split('.').next().unwrap().to_owned();
-        let mut table = serde_json::to_value(Table::at(&name, self.folder.join(first).display().to_string())).unwrap();
+        let mut table = serde_json::to_value(TableSpec::from_path(&name, self.folder.join(first).display().to_string())).unwrap();
         let Value::Object(options) = serde_json::from_str(options).unwrap() else { panic!("options are an object: {options}") };
         table.as_object_mut().unwrap().extend(options);
         let mut state = self.state.lock().unwrap();
         state.tables.insert(name, serde_json::from_value(table).unwrap());
-        let tables: Vec<Table> = state.tables.values().cloned().collect();
-        state.cluster.see(&tables);
+        let tables: Vec<TableSpec> = state.tables.values().cloned().collect();
+        state.cluster.set_tables(&tables);
     }
 }
 
@@ -99,7 +100,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Decodes the escapes in a `FILE` statement's content.
-fn bytes(text: &str) -> Vec<u8> {
+fn decode_content(text: &str) -> Vec<u8> {
     let text = text.strip_suffix('\\').map_or_else(|| format!("{text}\n"), str::to_owned);
     let mut parts = text.split("\\x");
     let mut bytes = parts.next().unwrap().as_bytes().to_vec();
@@ -111,28 +112,28 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 /// Returns a result with a single Boolean value.
-fn said(value: bool) -> (SchemaRef, Vec<RecordBatch>) {
+fn boolean_result(value: bool) -> (SchemaRef, Vec<RecordBatch>) {
     let column: ArrayRef = std::sync::Arc::new(BooleanArray::from(vec![value]));
     let batch = RecordBatch::try_from_iter([("said", column)]).unwrap();
     (batch.schema(), vec![batch])
 }
 
-impl Engine for Reading {
+impl SqlBackend for FileScriptBackend {
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String> {
         if let Some(statement) = sql.strip_prefix("FILE ") {
             self.write(statement);
             return Ok((Schema::empty().into(), Vec::new()));
         }
         if let Some(head) = sql.strip_prefix("KEPT ") {
-            self.keep(head);
+            self.copy_fixture(head);
             return Ok((Schema::empty().into(), Vec::new()));
         }
         let mut state = self.state.lock().unwrap();
         if let Some(words) = sql.strip_prefix("SAID ") {
-            return Ok(said(state.warnings.iter().any(|warning| warning.contains(words))));
+            return Ok(boolean_result(state.warnings.iter().any(|warning| warning.contains(words))));
         }
-        let answer = state.cluster.ask(sql)?;
-        state.warnings = answer.warnings;
-        Ok((answer.schema, answer.batches))
+        let result = state.cluster.query(sql)?;
+        state.warnings = result.warnings;
+        Ok((result.schema, result.batches))
     }
 }

@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use sheaf_tests::process::collect;
-use sheaf_tests::{Cluster, Setup, write_parts};
+use sheaf_tests::process::wait_for_output;
+use sheaf_tests::{ClusterOptions, TestCluster, write_parts};
 
 /// A query with slow tasks and two shuffles.
 const SLOW: &str = "SELECT a.city, count(*) AS n, sum(levenshtein(repeat(a.city, 6), repeat(b.part, 6))) AS d \
@@ -15,15 +15,15 @@ const SLOW: &str = "SELECT a.city, count(*) AS n, sum(levenshtein(repeat(a.city,
 
 /// The numbers of query tasks that were started and finished, and the IDs of their queries.
 #[derive(Debug, Default)]
-struct Tasks {
+struct TaskCounts {
     queries: BTreeSet<String>,
     started: usize,
     done: usize,
 }
 
-impl Tasks {
+impl TaskCounts {
     /// Counts the tasks in a worker's log, skipping the first `skip` lines.
-    fn of(cluster: &Cluster, worker: usize, skip: usize) -> Self {
+    fn from_log(cluster: &TestCluster, worker: usize, skip: usize) -> Self {
         let mut tasks = Self::default();
         for line in log(cluster, worker).lines().skip(skip) {
             let Ok(entry) = serde_json::from_str::<Value>(line) else { continue };
@@ -38,8 +38,8 @@ impl Tasks {
     }
 
     /// Counts the tasks of both workers.
-    fn of_both(cluster: &Cluster, skip: [usize; 2]) -> Self {
-        let [one, other] = [1, 2].map(|worker| Self::of(cluster, worker, skip[worker - 1]));
+    fn from_both_logs(cluster: &TestCluster, skip: [usize; 2]) -> Self {
+        let [one, other] = [1, 2].map(|worker| Self::from_log(cluster, worker, skip[worker - 1]));
         Self {
             queries: one.queries.union(&other.queries).cloned().collect(),
             started: one.started + other.started,
@@ -48,70 +48,70 @@ impl Tasks {
     }
 }
 
-fn log(cluster: &Cluster, worker: usize) -> String {
+fn log(cluster: &TestCluster, worker: usize) -> String {
     std::fs::read_to_string(cluster.folder().join(format!("logs/worker-{worker}.log"))).unwrap()
 }
 
-fn lines(cluster: &Cluster) -> [usize; 2] {
+fn count_log_lines(cluster: &TestCluster) -> [usize; 2] {
     [1, 2].map(|worker| log(cluster, worker).lines().count())
 }
 
-fn cluster() -> Cluster {
-    let setup = Setup { drain_timeout: Some(Duration::from_secs(300)), ..Setup::workers(2) };
-    let cluster = Cluster::start(Path::new(super::PROGRAM), setup);
+fn cluster() -> TestCluster {
+    let setup = ClusterOptions { drain_timeout: Some(Duration::from_secs(300)), ..ClusterOptions::workers(2) };
+    let cluster = TestCluster::start(Path::new(super::PROGRAM), setup);
     write_parts(&cluster.folder().join("data/parts"), 5, 3000);
     cluster
 }
 
 /// Waits until worker 1 is running a task, drains it, and waits for it to exit.
-fn leave_within_a_task(cluster: &mut Cluster, skip: [usize; 2]) {
-    cluster.until("worker 1 to work on a task", |cluster| {
-        let tasks = Tasks::of(cluster, 1, skip[0]);
+fn drain_during_a_task(cluster: &mut TestCluster, skip: [usize; 2]) {
+    cluster.wait_until("worker 1 to work on a task", |cluster| {
+        let tasks = TaskCounts::from_log(cluster, 1, skip[0]);
         (tasks.started > tasks.done).then_some(())
     });
     let status = cluster.terminate_worker(1);
     assert!(status.success(), "{}", cluster.logs());
-    let tasks = Tasks::of(cluster, 1, skip[0]);
+    let tasks = TaskCounts::from_log(cluster, 1, skip[0]);
     assert!(tasks.done > 0 && tasks.started == tasks.done, "worker 1 left a task unfinished: {tasks:?}\n{}", cluster.logs());
 }
 
 #[test]
-fn a_worker_that_leaves_finishes_its_tasks_of_a_question_and_keeps_its_rows_until_they_are_read() {
+fn draining_worker_finishes_query_tasks_and_serves_its_shuffle_data() {
     let mut cluster = cluster();
-    let asked = ["sql", SLOW, "--table", "t=data/parts/", "--target-partitions", "6", "-o", "csv", "--quiet"];
-    let before = lines(&cluster);
-    let expected = cluster.run(&asked).succeeded().stdout;
-    let usual = Tasks::of_both(&cluster, before);
-    assert!(usual.queries.len() == 1 && usual.done >= 6, "{usual:?}");
+    let query = ["sql", SLOW, "--table", "t=data/parts/", "--target-partitions", "6", "-o", "csv", "--quiet"];
+    let before = count_log_lines(&cluster);
+    let expected = cluster.run(&query).succeeded().stdout;
+    let baseline = TaskCounts::from_both_logs(&cluster, before);
+    assert!(baseline.queries.len() == 1 && baseline.done >= 6, "{baseline:?}");
 
-    let (before, began) = (lines(&cluster), Instant::now());
-    let child = cluster.command(&asked).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    leave_within_a_task(&mut cluster, before);
-    assert_eq!(collect(child, began).succeeded().stdout, expected);
-    let tasks = Tasks::of_both(&cluster, before);
+    let (before, began) = (count_log_lines(&cluster), Instant::now());
+    let child = cluster.command(&query).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    drain_during_a_task(&mut cluster, before);
+    assert_eq!(wait_for_output(child, began).succeeded().stdout, expected);
+    let tasks = TaskCounts::from_both_logs(&cluster, before);
     assert_eq!(tasks.queries.len(), 1, "the query started over: {tasks:?}\n{}", cluster.logs());
-    assert_eq!((tasks.started, tasks.done), (usual.started, usual.done), "tasks were run twice\n{}", cluster.logs());
+    assert_eq!((tasks.started, tasks.done), (baseline.started, baseline.done), "tasks were run twice\n{}", cluster.logs());
     cluster.finish();
 }
 
 /// The shuffle data of a job is copied to the store, so the worker can exit as soon as its own tasks are done.
 #[test]
-fn a_worker_that_leaves_finishes_its_tasks_of_a_job() {
+fn draining_worker_finishes_the_query_tasks_of_a_job() {
     let mut cluster = cluster();
     cluster.write("job.yaml", &job());
-    let before = lines(&cluster);
+    let before = count_log_lines(&cluster);
     let first = cluster.submit("job.yaml", &[]);
     let expected = cluster.wait_model(&first);
-    let usual = Tasks::of_both(&cluster, before);
-    assert!(usual.queries.len() == 1 && usual.done >= 2, "{usual:?}");
+    let baseline = TaskCounts::from_both_logs(&cluster, before);
+    assert!(baseline.queries.len() == 1 && baseline.done >= 2, "{baseline:?}");
 
-    let before = lines(&cluster);
+    let before = count_log_lines(&cluster);
     let job = cluster.submit("job.yaml", &[]);
-    leave_within_a_task(&mut cluster, before);
+    drain_during_a_task(&mut cluster, before);
     assert_eq!(cluster.wait_model(&job), expected);
-    let tasks = Tasks::of_both(&cluster, before);
+    let tasks = TaskCounts::from_both_logs(&cluster, before);
     assert_eq!(tasks.queries.len(), 1, "the query started over: {tasks:?}\n{}", cluster.logs());
-    assert_eq!((tasks.started, tasks.done), (usual.started, usual.done), "tasks were run twice\n{}", cluster.logs());
+    assert_eq!((tasks.started, tasks.done), (baseline.started, baseline.done), "tasks were run twice\n{}", cluster.logs());
     cluster.finish();
 }
 

@@ -33,14 +33,14 @@ SELECT to_timestamp(s, '%d.%m.%Y %H:%M') FROM (VALUES ('01.03.2024 07:30'), ('02
 
 -- case: number_to_timestamp
 -- A cast to TIMESTAMP reads BIGINT as seconds but other numbers as nanoseconds.
--- workaround: crates/sql/src/sql/rules/times.rs
+-- workaround: crates/sql/src/sql/rules/timestamps.rs
 -- actual: false
 -- correct: true
 SELECT CAST(n AS TIMESTAMP) = CAST(CAST(n AS INT) AS TIMESTAMP) FROM (VALUES (60)) AS t (n);
 
 -- case: distant_date_comparison
 -- Comparing a date after 2262 with a timestamp overflows.
--- workaround: crates/sql/src/sql/rules/times.rs
+-- workaround: crates/sql/src/sql/rules/timestamps.rs
 -- actual: error: exceeds the representable i64 range
 -- correct: true
 SELECT d > t FROM (VALUES (DATE '9999-12-31', TIMESTAMP '2024-01-01 00:00:00')) AS v (d, t);
@@ -54,7 +54,7 @@ SELECT INTERVAL '30 hours' > INTERVAL '1 day';
 
 -- case: grouped_max_with_nan
 -- Grouped `min` and `max` keep or drop NaN depending on the order of the rows.
--- workaround: crates/sql/src/functions/extremes.rs
+-- workaround: crates/sql/src/functions/min_max_total_order.rs
 -- actual: 1, 1.0; 2, NaN
 -- correct: 1, NaN; 2, NaN
 SELECT g, max(CAST(v AS DOUBLE)) FROM (VALUES (1, 'NaN'), (1, '1'), (2, '1'), (2, 'NaN')) AS t (g, v) GROUP BY g;

@@ -31,35 +31,35 @@ SELECT k FROM events FULL JOIN items USING (k);
 
 -- case: named_window_inheritance
 -- A window that extends a named window loses its PARTITION BY.
--- workaround: crates/sql/src/sql/syntax/windows.rs
+-- workaround: crates/sql/src/sql/syntax/named_windows.rs
 -- actual: 11; 18; 5
 -- correct: 11; 5; 7
 SELECT sum(y) OVER (w ORDER BY y) FROM events WINDOW w AS (PARTITION BY k);
 
 -- case: wildcard_ilike
 -- `* ILIKE` is ignored.
--- workaround: crates/sql/src/sql/syntax/star.rs
+-- workaround: crates/sql/src/sql/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: 10
 SELECT * ILIKE 'x' FROM items WHERE k = 1;
 
 -- case: wildcard_replace_unknown
 -- `* REPLACE` of a column that does not exist is ignored.
--- workaround: crates/sql/src/sql/syntax/star.rs
+-- workaround: crates/sql/src/sql/syntax/wildcard.rs
 -- actual: 1, 10
 -- correct: error:
 SELECT * REPLACE (0 AS missing) FROM items WHERE k = 1;
 
 -- case: except_all
 -- EXCEPT ALL and INTERSECT ALL do not count duplicates. Sheaf rejects them.
--- workaround: crates/sql/src/sql/text.rs
+-- workaround: crates/sql/src/sql/parse.rs
 -- actual: no rows
 -- correct: 2
 SELECT k FROM events EXCEPT ALL SELECT k FROM items;
 
 -- case: ignored_clause
 -- Clauses such as PREWHERE are parsed and then ignored. Sheaf rejects them.
--- workaround: crates/sql/src/sql/text.rs
+-- workaround: crates/sql/src/sql/parse.rs
 -- actual: 1; 2; 3
 -- correct: 1
 SELECT k FROM items PREWHERE k = 1;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use sheaf_runtime::memory::Grant;
+use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::Notify;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -41,7 +41,7 @@ struct StepPartials {
     step: u64,
     /// The key is the start and the end of the shard range.
     pieces: BTreeMap<(u32, u32), Vec<Option<Bytes>>>,
-    grants: Vec<Grant>,
+    grants: Vec<MemoryGrant>,
 }
 
 impl HeldPartials {
@@ -58,7 +58,7 @@ impl HeldPartials {
     pub(crate) fn insert(&self, step: u64, partial: SplitPartial, cache: &ShardCache) {
         // Reserve cached memory, not working memory. Other operations would wait for working memory to be released, and
         // the step may depend on them to finish.
-        let grant = cache.make_room(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
+        let grant = cache.reserve_with_eviction(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
         let mut held = lock(&self.latest);
         if held.step == step {
             held.pieces.insert((partial.shards.start, partial.shards.end), partial.pieces);

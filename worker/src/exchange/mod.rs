@@ -17,34 +17,34 @@ mod service;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use sheaf_cluster::id::Stage;
-use sheaf_runtime::connect::Trust;
+use sheaf_cluster::id::StageId;
+use sheaf_runtime::connect::ClusterCredentials;
 
 pub(crate) use self::held::HeldPartials;
 pub use self::held::SplitPartial;
 pub(crate) use self::owner::OwnerCaches;
 use self::peers::PeerDirectory;
 use self::relay::RelayCache;
-use crate::control_client::Client;
+use crate::control_client::CoordinatorClient;
 
 /// The exchange state of one session. Worker numbers and step numbers are only valid within that session.
 pub(crate) struct WorkerExchange {
     /// This worker's number.
     worker: u64,
     /// The data connection to the coordinator.
-    client: Client,
+    client: CoordinatorClient,
     pub(crate) peers: PeerDirectory,
     relay: RelayCache,
-    stages: Mutex<BTreeMap<Stage, Arc<HeldPartials>>>,
+    stages: Mutex<BTreeMap<StageId, Arc<HeldPartials>>>,
 }
 
 impl WorkerExchange {
     /// Returns the partials of a stage, which other workers can fetch until [`WorkerExchange::close_stage`].
-    pub(crate) fn open_stage(&self, stage: &Stage) -> Arc<HeldPartials> {
+    pub(crate) fn open_stage(&self, stage: &StageId) -> Arc<HeldPartials> {
         Arc::clone(lock(&self.stages).entry(stage.clone()).or_default())
     }
 
-    pub(crate) fn close_stage(&self, stage: &Stage) {
+    pub(crate) fn close_stage(&self, stage: &StageId) {
         lock(&self.stages).remove(stage);
     }
 }
@@ -55,7 +55,7 @@ pub struct ExchangeEndpoint(Arc<Mutex<Weak<WorkerExchange>>>);
 
 impl ExchangeEndpoint {
     /// Creates the state of a new session and serves it from now on.
-    pub(crate) fn begin(&self, worker: u64, client: Client, trust: Trust) -> Arc<WorkerExchange> {
+    pub(crate) fn begin(&self, worker: u64, client: CoordinatorClient, trust: ClusterCredentials) -> Arc<WorkerExchange> {
         let (peers, relay, stages) = (PeerDirectory::new(trust), RelayCache::default(), Mutex::default());
         let exchange = Arc::new(WorkerExchange { worker, client, peers, relay, stages });
         *lock(&self.0) = Arc::downgrade(&exchange);

@@ -6,20 +6,20 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
-use sheaf_learn::algorithm::Exchange;
+use sheaf_learn::algorithm::MergeStrategy;
 use sheaf_learn::program::reduce_scatter::ErasedOwnerCache;
+use sheaf_learn::reduction_tree::covering_blocks;
 use sheaf_learn::shared_merger::SharedMerger;
-use sheaf_learn::tree::cover;
 use sheaf_proto::v1;
-use sheaf_records::fault::Fault;
-use sheaf_runtime::memory::Grant;
+use sheaf_records::error::ExecutionError;
+use sheaf_runtime::memory::MemoryGrant;
 use tonic::Status;
 
 use super::{HeldPartials, WorkerExchange, lock};
 use crate::error::retryable;
 use crate::fetch;
-use crate::stage::Bench;
-use crate::steps::Steps;
+use crate::stage::WorkerResources;
+use crate::steps::IterativeStage;
 
 /// The number of holders that an owner reads from at once.
 const CONCURRENT_HOLDERS: usize = 64;
@@ -35,7 +35,7 @@ pub(crate) struct OwnerCaches(Mutex<BTreeMap<u32, PartitionCache>>);
 struct PartitionCache {
     last_step: u64,
     cache: ErasedOwnerCache,
-    _grant: Option<Grant>,
+    _grant: Option<MemoryGrant>,
 }
 
 impl OwnerCaches {
@@ -61,22 +61,22 @@ impl WorkerExchange {
     /// Carries out a `Reduce` command and returns the encoded result.
     pub(crate) async fn reduce(
         &self,
-        order: &v1::Reduce,
-        steps: Arc<Steps>,
+        command: &v1::Reduce,
+        steps: Arc<IterativeStage>,
         held: &HeldPartials,
-        bench: &Bench,
-    ) -> Result<Vec<u8>, Fault> {
-        let request = match order.request_key.as_str() {
-            "" => order.request.clone(),
-            key => fetch::document(&self.client, key, bench.piece_bytes())
+        resources: &WorkerResources,
+    ) -> Result<Vec<u8>, ExecutionError> {
+        let request = match command.request_key.as_str() {
+            "" => command.request.clone(),
+            key => fetch::document(&self.client, key, resources.piece_bytes())
                 .await
                 .map_err(|status| retryable(&format!("fetch the request: {}", status.message())))?,
         };
-        let merger = Arc::new(SharedMerger::new(steps.count_shards(), steps.program().exchange()));
+        let merger = Arc::new(SharedMerger::new(steps.count_shards(), steps.program().merge_strategy()));
         // Each owner starts with the holders after itself, so that not all of them read from the same worker at once.
-        let (before, after) = order.holders.split_at(order.holders.partition_point(|holder| holder.worker < self.worker));
+        let (before, after) = command.holders.split_at(command.holders.partition_point(|holder| holder.worker < self.worker));
         let merges = after.iter().chain(before).map(|holder| async {
-            let pieces = self.fetch_pieces(order, holder.worker, list_partials(holder, &steps), held).await;
+            let pieces = self.fetch_pieces(command, holder.worker, list_partials(holder, &steps), held).await;
             let pieces =
                 pieces.map_err(|status| retryable(&format!("read from worker {}: {}", holder.worker, status.message())))?;
             let is_small =
@@ -84,37 +84,40 @@ impl WorkerExchange {
             let (steps, merger) = (Arc::clone(&steps), Arc::clone(&merger));
             let merge = move || {
                 pieces.into_iter().try_for_each(|(shards, piece)| {
-                    let partial = piece.map(|bytes| steps.program().read(&bytes)).transpose()?;
+                    let partial = piece.map(|bytes| steps.program().decode_partial(&bytes)).transpose()?;
                     Ok(merger.insert(shards, partial, |left, right| steps.program().merge(left, right))?)
                 })
             };
-            if is_small { merge() } else { run_on_pool(bench, merge).await }
+            if is_small { merge() } else { run_on_pool(resources, merge).await }
         });
         let merges = futures::stream::iter(merges.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_HOLDERS);
         merges.try_collect::<()>().await?;
-        let total = if order.holders.is_empty() { None } else { merger.take_total()? };
-        let (chapters, shard_cache, partition, last_step) =
-            (steps.lock_chapters().await, bench.cache.clone(), order.partition, order.step);
+        let total = if command.holders.is_empty() { None } else { merger.take_total()? };
+        let (broadcasts, shard_cache, partition, last_step) =
+            (steps.lock_broadcasts().await, resources.cache.clone(), command.partition, command.step);
         let reduce = move || {
-            let exchanger = steps.program().exchanger().ok_or_else(|| Fault::internal("the algorithm does not support reduce-scatter"))?;
+            let exchanger = steps
+                .program()
+                .as_reduce_scatter()
+                .ok_or_else(|| ExecutionError::internal("the algorithm does not support reduce-scatter"))?;
             let mut cache = steps.owner_caches.take(partition);
-            let result = exchanger.reduce_partition(&request, chapters.chapters(), total, &mut cache)?;
-            let _grant = shard_cache.make_room(cache.bytes() as u64);
+            let result = exchanger.reduce_partition(&request, broadcasts.variables(), total, &mut cache)?;
+            let _grant = shard_cache.reserve_with_eviction(cache.bytes() as u64);
             steps.owner_caches.put(partition, PartitionCache { last_step, cache, _grant });
             Ok(result)
         };
-        run_on_pool(bench, reduce).await
+        run_on_pool(resources, reduce).await
     }
 
     /// Returns this owner's piece of the partials of one holder, as soon as the holder has computed them.
     async fn fetch_pieces(
         &self,
-        order: &v1::Reduce,
+        command: &v1::Reduce,
         holder: u64,
         ranges: Vec<Range<u32>>,
         held: &HeldPartials,
     ) -> Result<Vec<(Range<u32>, Option<Bytes>)>, Status> {
-        let (stage, step, partition) = (order.stage.clone(), order.step, order.partition);
+        let (stage, step, partition) = (command.stage.clone(), command.step, command.partition);
         if holder == self.worker {
             let pieces =
                 futures::future::try_join_all(ranges.iter().map(|range| held.wait_for_piece(step, range, partition))).await?;
@@ -145,20 +148,20 @@ impl WorkerExchange {
 }
 
 /// Returns the shards of each partial of a holder: one integer sum per range, or the blocks of the reduction tree that cover it.
-fn list_partials(holder: &v1::PartialHolder, steps: &Steps) -> Vec<Range<u32>> {
+fn list_partials(holder: &v1::PartialHolder, steps: &IterativeStage) -> Vec<Range<u32>> {
     let (ranges, shards) = (holder.ranges.iter().map(|range| range.start..range.end), steps.count_shards());
-    match steps.program().exchange() {
-        Exchange::Sum => ranges.collect(),
-        Exchange::Tree => ranges.flat_map(|range| cover(range, shards)).map(|block| block.range(shards)).collect(),
+    match steps.program().merge_strategy() {
+        MergeStrategy::Sum => ranges.collect(),
+        MergeStrategy::Tree => ranges.flat_map(|range| covering_blocks(range, shards)).map(|block| block.range(shards)).collect(),
     }
 }
 
 async fn run_on_pool<T: Send + 'static>(
-    bench: &Bench,
-    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-) -> Result<T, Fault> {
+    resources: &WorkerResources,
+    work: impl FnOnce() -> Result<T, ExecutionError> + Send + 'static,
+) -> Result<T, ExecutionError> {
     let (send, done) = tokio::sync::oneshot::channel();
-    bench.pool.spawn(move || {
+    resources.pool.spawn(move || {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         // Nobody waits for the result if the step has ended meanwhile.
         let _ = send.send(result.unwrap_or_else(|_| Err(retryable("the reduction panicked; see the worker's log"))));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
-use sheaf_runtime::connect::{Channel, ClusterPeers, Trust};
+use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers};
 use tokio::sync::OnceCell;
 use tonic::Status;
 
@@ -23,13 +23,13 @@ pub(crate) struct PeerDirectory {
 
 struct PeerConnection {
     address: String,
-    client: OnceCell<PeerServiceClient<Channel>>,
+    client: OnceCell<PeerServiceClient<ClusterChannel>>,
     failed_at: Mutex<Option<Instant>>,
 }
 
 impl PeerDirectory {
-    pub(super) fn new(trust: Trust) -> Self {
-        Self { connector: ClusterPeers::of_worker(trust), peers: Mutex::default() }
+    pub(super) fn new(trust: ClusterCredentials) -> Self {
+        Self { connector: ClusterPeers::for_worker(trust), peers: Mutex::default() }
     }
 
     /// Replaces the list. Connections to workers that remain are kept.
@@ -47,7 +47,7 @@ impl PeerDirectory {
         lock(&self.peers).keys().copied().collect()
     }
 
-    pub(super) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<Channel>, Status> {
+    pub(super) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<ClusterChannel>, Status> {
         let peer = self.find(worker).ok_or_else(|| Status::unavailable("it has left the cluster"))?;
         let open = || async {
             let client = PeerServiceClient::new(self.connector.open_channel(&peer.address).await?);

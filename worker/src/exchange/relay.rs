@@ -58,10 +58,10 @@ impl RelayCache {
 impl WorkerExchange {
     /// Fetches a value that many workers need. Without relays it comes from the coordinator, in pieces of `piece_bytes`
     /// bytes.
-    pub(crate) async fn fetch_broadcast(&self, key: &str, most: usize) -> Result<Bytes, Status> {
+    pub(crate) async fn fetch_broadcast(&self, key: &str, piece_bytes: usize) -> Result<Bytes, Status> {
         let relays = self.peers.list();
         if relays.len() < 2 {
-            return fetch::document(&self.client, key, most).await;
+            return fetch::document(&self.client, key, piece_bytes).await;
         }
         let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most: HEAD_BYTES }).await?;
         let first_relay = xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as u32 as usize;

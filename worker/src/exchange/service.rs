@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use sheaf_proto::MAX_MESSAGE_BYTES;
-use sheaf_proto::convert::StageOf;
+use sheaf_proto::convert::DecodedStage;
 use sheaf_proto::v1::peer_service_server::{PeerService, PeerServiceServer};
 use sheaf_proto::v1::{self, BlockValue};
 use tonic::{Request, Response, Status};
 
 use super::{ExchangeEndpoint, WorkerExchange, lock};
-use crate::metrics::Metrics;
+use crate::metrics::WorkerMetrics;
 use crate::push::batch_values;
-use crate::stage::Bench;
+use crate::stage::WorkerResources;
 
 /// Serves the current [`WorkerExchange`].
 pub(crate) struct ExchangeService {
     endpoint: ExchangeEndpoint,
-    metrics: Metrics,
+    metrics: WorkerMetrics,
     piece_bytes: usize,
 }
 
 impl ExchangeEndpoint {
     /// Returns the service for the worker's port.
-    pub(crate) fn create_service(&self, bench: &Bench) -> PeerServiceServer<ExchangeService> {
+    pub(crate) fn create_service(&self, resources: &WorkerResources) -> PeerServiceServer<ExchangeService> {
         let service =
-            ExchangeService { endpoint: self.clone(), metrics: bench.metrics.clone(), piece_bytes: bench.upload_bytes() };
+            ExchangeService { endpoint: self.clone(), metrics: resources.metrics.clone(), piece_bytes: resources.upload_bytes() };
         PeerServiceServer::new(service).max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 }
@@ -44,7 +44,7 @@ impl PeerService for ExchangeService {
         request: Request<v1::FetchPartialsRequest>,
     ) -> Result<Response<Self::FetchPartialsStream>, Status> {
         let v1::FetchPartialsRequest { stage, step, partition, ranges } = request.into_inner();
-        let StageOf(stage) = stage.try_into()?;
+        let DecodedStage(stage) = stage.try_into()?;
         let held = lock(&self.find_exchange()?.stages).get(&stage).cloned();
         let held = held.ok_or_else(|| Status::not_found(format!("it has closed stage {stage}")))?;
         let mut values = Vec::with_capacity(ranges.len());

@@ -6,22 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::schema_tasks::TASK_PROTOCOL;
-use sheaf_dataflow::stores::Stores;
-use sheaf_dataflow::task_dispatch::execute;
+use sheaf_formats::schema_tasks::TASK_PROTOCOL;
+use sheaf_formats::task_dispatch::execute;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
-use sheaf_query::Member;
-use sheaf_records::fault::chain;
+use sheaf_query::QueryWorker;
+use sheaf_records::error::format_error_chain;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 use tracing::{debug, info};
 
-use crate::control_client::Client;
-use crate::stage::Bench;
+use crate::control_client::CoordinatorClient;
+use crate::stage::WorkerResources;
 
 /// The pause before a broken stream is opened again.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -29,9 +29,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 const MAX_OUTPUT_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 
 /// Takes tasks until it is dropped, or until the coordinator turns out to be of another release.
-pub(super) async fn serve(name: String, mut client: Client, bench: Bench) {
+pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources: WorkerResources) {
     loop {
-        match serve_stream(&name, &mut client, &bench).await {
+        match serve_stream(&name, &mut client, &resources).await {
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied) => {
                 info!(why = status.message(), "the coordinator does not send schema inference tasks to this worker");
                 return;
@@ -43,8 +43,8 @@ pub(super) async fn serve(name: String, mut client: Client, bench: Bench) {
     }
 }
 
-async fn serve_stream(name: &str, client: &mut Client, bench: &Bench) -> Result<(), Status> {
-    let slots = Member { threads: bench.threads as u32, memory: bench.cache.budget().limit() }.task_slots().max(1);
+async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &WorkerResources) -> Result<(), Status> {
+    let slots = QueryWorker { threads: resources.threads as u32, memory: resources.cache.budget().limit() }.task_slots().max(1);
     let (reports, outgoing) = mpsc::unbounded_channel();
     // If the stream is closed, the loop below ends too.
     let send = move |report: Report| drop(reports.send(v1::InferSchemasRequest { report: Some(report) }));
@@ -55,12 +55,12 @@ async fn serve_stream(name: &str, client: &mut Client, bench: &Bench) -> Result<
         running.retain(|_, task| !task.is_finished());
         match response.command {
             Some(Command::Run(task)) => {
-                let (id, stores, slots, send) = (task.id, bench.stores.metered(), Arc::clone(&slots), send.clone());
+                let (id, stores, slots, send) = (task.id, resources.stores.with_new_meter(), Arc::clone(&slots), send.clone());
                 let queued = async move {
                     let _slot = slots.acquire().await;
                     send(Report::Finished(run_task(&stores, task).await));
                 };
-                running.insert(id, AbortOnDropHandle::new(bench.reading.spawn(queued)));
+                running.insert(id, AbortOnDropHandle::new(resources.reading.spawn(queued)));
             }
             Some(Command::Cancel(id)) => drop(running.remove(&id)),
             None => {}
@@ -69,7 +69,7 @@ async fn serve_stream(name: &str, client: &mut Client, bench: &Bench) -> Result<
     Ok(())
 }
 
-async fn run_task(stores: &Stores, v1::SchemaTask { id, kind, task }: v1::SchemaTask) -> v1::SchemaTaskResult {
+async fn run_task(stores: &StoreRegistry, v1::SchemaTask { id, kind, task }: v1::SchemaTask) -> v1::SchemaTaskResult {
     // The coordinator waits for a result, so a panic in a decoder must be reported as an error.
     let output = match AssertUnwindSafe(execute(stores, &kind, &task)).catch_unwind().await {
         Ok(Ok(output)) if output.len() > MAX_OUTPUT_BYTES => {
@@ -81,6 +81,10 @@ async fn run_task(stores: &Stores, v1::SchemaTask { id, kind, task }: v1::Schema
     let result = v1::SchemaTaskResult { id, bytes_read: stores.take_bytes_read(), ..Default::default() };
     match output {
         Ok(output) => v1::SchemaTaskResult { output, ..result },
-        Err(error) => v1::SchemaTaskResult { error: Some(chain(&error)), is_worker_specific: error.is_of_machine(), ..result },
+        Err(error) => v1::SchemaTaskResult {
+            error: Some(format_error_chain(&error)),
+            is_worker_specific: error.is_host_specific(),
+            ..result
+        },
     }
 }

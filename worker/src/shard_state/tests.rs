@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use sheaf_learn::algorithm::Progress;
-use sheaf_learn::program::{ProgramSpec, catch_up, run};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+use sheaf_learn::algorithm::AlgorithmProgress;
+use sheaf_learn::program::{ProgramSpec, run, sync_broadcast_variables};
+use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_runtime::memory::MemoryBudget;
 
 use super::*;
@@ -25,7 +25,7 @@ const THREE_SHARDS: usize = ROWS * ROW_BYTES * 9 / 2;
 fn create_shards() -> Vec<EncodedShard> {
     let create = |index: usize| {
         let value = |row: usize, feature: usize| ((index * ROWS + row) * (2 * feature + 7) % 101) as f32;
-        let column = |feature| Column::F32((0..ROWS).map(|row| value(row, feature)).collect::<Vec<_>>().into());
+        let column = |feature| EncodedColumn::F32((0..ROWS).map(|row| value(row, feature)).collect::<Vec<_>>().into());
         let target: Vec<f64> = (0..ROWS).map(|row| f64::from(value(row, 0) * value(row, 1) + value(row, 5))).collect();
         EncodedShard {
             index: index as u32,
@@ -42,9 +42,9 @@ fn create_shards() -> Vec<EncodedShard> {
     (0..SHARDS).map(create).collect()
 }
 
-fn create_program() -> Box<dyn Program> {
-    let feature = |j| Feature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
-    let schema = Schema { features: (0..FEATURES).map(feature).collect(), classes: Vec::new() };
+fn create_program() -> Box<dyn DistributedProgram> {
+    let feature = |j| EncodedFeature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+    let schema = EncodedSchema { features: (0..FEATURES).map(feature).collect(), classes: Vec::new() };
     let params = json!({"objective": "squared_error", "trees": TREES, "growth": "depth_wise", "max_depth": 4});
     ProgramSpec { name: "gradient_boosting".into(), params, schema }.build().unwrap()
 }
@@ -65,12 +65,13 @@ struct StepCounts {
 /// budget.
 fn train(budget: usize, mut before_step: impl FnMut(usize, &Path) -> Range<usize>) -> Vec<StepCounts> {
     let (shards, program, folder) = (create_shards(), create_program(), tempfile::tempdir().unwrap());
-    let (cache, metrics) = (ShardCache::new(MemoryBudget::new(budget as u64), folder.path()), Metrics::new());
-    let (states, mut state, mut chapters) = (ShardStates::default(), program.start().unwrap(), program.chapters());
+    let (cache, metrics) = (ShardCache::new(MemoryBudget::new(budget as u64), folder.path()), WorkerMetrics::new());
+    let (states, mut state, mut broadcasts) =
+        (ShardStates::default(), program.start().unwrap(), program.new_broadcast_variables());
     let mut steps = Vec::new();
     let model: Value = loop {
-        let count = catch_up(program.as_ref(), &state, &mut chapters).unwrap();
-        let step = program.open(&chapters, count, &program.message(&state).unwrap()).unwrap();
+        let count = sync_broadcast_variables(program.as_ref(), &state, &mut broadcasts).unwrap();
+        let step = program.open_step(&broadcasts, count, &program.step_input(&state).unwrap()).unwrap();
         let context =
             StateContext { program: program.as_ref(), step: step.as_ref(), columns: &[], cache: &cache, metrics: &metrics };
         // The steps before the first broadcast only compute the bin edges.
@@ -78,11 +79,11 @@ fn train(budget: usize, mut before_step: impl FnMut(usize, &Path) -> Range<usize
         let (mut total, mut binned, mut restored, before) = (None, 0, 0, metrics.state_counts());
         for (index, shard) in shards.iter().enumerate() {
             if !assigned.contains(&index) {
-                step.accumulate(shard, &mut program.local(), &mut total).unwrap();
+                step.accumulate(shard, &mut program.new_shard_state(), &mut total).unwrap();
                 continue;
             }
             let read = metrics.state_counts()[1];
-            let add = |local: &mut Local| {
+            let add = |local: &mut ErasedShardState| {
                 binned += usize::from(step.reads_columns(local));
                 Ok(step.accumulate(shard, local, &mut total)?)
             };
@@ -94,7 +95,7 @@ fn train(budget: usize, mut before_step: impl FnMut(usize, &Path) -> Range<usize
         if count > 0 {
             steps.push(StepCounts { binned, restored, written: added(0), discards: added(2) });
         }
-        if program.update(&mut state, total).unwrap() == Progress::Done {
+        if program.update(&mut state, total).unwrap() == AlgorithmProgress::Done {
             break program.finish(state).unwrap();
         }
     };

@@ -19,7 +19,7 @@ fn manifest() -> Value {
 }
 
 /// Renders a card whose job result has the manifest's metrics and row counts.
-fn render_card(manifest: &Value, look: &Look) -> String {
+fn render_card(manifest: &Value, look: &OutputStyle) -> String {
     let result = crate::render::parse_result(json!({"metrics": manifest["metrics"], "rows": manifest["rows"]}));
     model_card(manifest, &result, look)
 }
@@ -31,17 +31,17 @@ fn check(text: &str, expected: &str, width: usize) {
 
 #[test]
 fn cards_at_two_widths() {
-    check(&render_card(&manifest(), &Look::terminal(80)), include_str!("texts/card_80.txt"), 80);
+    check(&render_card(&manifest(), &OutputStyle::terminal(80)), include_str!("texts/card_80.txt"), 80);
     let mut manifest = manifest();
     manifest["standard_errors"] = json!({"night": 0.01, "device_score": 0.2});
-    check(&render_card(&manifest, &Look::plain(60)), include_str!("texts/card_60.txt"), 60);
+    check(&render_card(&manifest, &OutputStyle::plain(60)), include_str!("texts/card_60.txt"), 60);
 }
 
 #[test]
-fn parameters_read_as_they_are_written() {
+fn parameters_are_shown_in_job_file_syntax() {
     let parameters = json!({"early_stopping": {"rounds": 30}, "interactions": [["a", "b c"], ["d"]], "monotone": {"age": 1},
         "class_weight": {"0": 1, "1": 2.5}, "objective": "binary", "constant": "true"});
-    let card = render_card(&json!({"name": "m", "version": 1, "parameters": parameters}), &Look::plain(200));
+    let card = render_card(&json!({"name": "m", "version": 1, "parameters": parameters}), &OutputStyle::plain(200));
     let expected = "class_weight: {\"0\": 1, \"1\": 2.5}, constant: \"true\", early_stopping: {rounds: 30}, \
                     interactions: [[a, \"b c\"], [d]], monotone: {age: 1}, objective: binary";
     assert!(card.lines().any(|line| line.trim_start().starts_with("params ") && line.ends_with(expected)), "{card}");
@@ -50,17 +50,20 @@ fn parameters_read_as_they_are_written() {
 #[test]
 fn only_the_largest_coefficients_are_shown() {
     let many: serde_json::Map<String, Value> = (0..1_030).map(|i| (format!("merchant={i}"), json!(f64::from(i)))).collect();
-    let card = render_card(&json!({"name": "m", "version": 1, "coefficients": many}), &Look::plain(80));
+    let card = render_card(&json!({"name": "m", "version": 1, "coefficients": many}), &OutputStyle::plain(80));
     assert!(card.contains("merchant=1029") && !card.contains("merchant=1004\n"), "{card}");
     assert!(card.ends_with("  and 1,005 smaller; use -o json to see all\n"), "{card}");
 }
 
 #[test]
-fn lists() {
+fn model_lists_at_two_widths() {
     let older = json!({"name": "card-fraud", "version": 2, "aliases": [], "algorithm": "logistic_regression",
         "created": "2026-09-01T08:00:00Z", "sha256": "00ff00ff00ff00ff"});
     let models = [older, manifest()];
-    check(&models_table(&models, &Look::terminal(120)), include_str!("texts/list_120.txt"), 120);
-    check(&models_table(&models, &Look::plain(60)), include_str!("texts/list_60.txt"), 60);
-    assert_eq!(models_table(&[], &Look::plain(80)), "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n");
+    check(&models_table(&models, &OutputStyle::terminal(120)), include_str!("texts/list_120.txt"), 120);
+    check(&models_table(&models, &OutputStyle::plain(60)), include_str!("texts/list_60.txt"), 60);
+    assert_eq!(
+        models_table(&[], &OutputStyle::plain(80)),
+        "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n"
+    );
 }

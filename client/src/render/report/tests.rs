@@ -45,13 +45,13 @@ fn check(text: &str, expected: &str, width: usize) {
 
 #[test]
 fn results_at_three_widths() {
-    check(&job_result(&parse_result(result()), &Look::terminal(60)), include_str!("texts/terminal_60.txt"), 60);
-    check(&job_result(&parse_result(result()), &Look::terminal(80)), include_str!("texts/terminal_80.txt"), 80);
-    check(&job_result(&parse_result(result()), &Look::plain(120)), include_str!("texts/plain_120.txt"), 120);
+    check(&job_result(&parse_result(result()), &OutputStyle::terminal(60)), include_str!("texts/terminal_60.txt"), 60);
+    check(&job_result(&parse_result(result()), &OutputStyle::terminal(80)), include_str!("texts/terminal_80.txt"), 80);
+    check(&job_result(&parse_result(result()), &OutputStyle::plain(120)), include_str!("texts/plain_120.txt"), 120);
 }
 
 #[test]
-fn a_broken_limit_says_that_nothing_was_published() {
+fn violated_threshold_reports_that_nothing_was_published() {
     let mut result = result();
     result["state"] = json!("failed");
     result["error"] = json!("limit test.auc: it is 0.949870, it must be at least 0.99");
@@ -63,20 +63,20 @@ fn a_broken_limit_says_that_nothing_was_published() {
     for key in ["checks", "phases", "work", "warnings", "training", "metrics", "undefined"] {
         result[key] = json!(null);
     }
-    check(&job_result(&parse_result(result), &Look::plain(80)), include_str!("texts/broken_limit.txt"), 80);
+    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), include_str!("texts/broken_limit.txt"), 80);
 }
 
 #[test]
-fn a_prediction_shows_what_it_wrote() {
+fn prediction_job_lists_its_outputs() {
     let result = json!({
         "job": "01JZX8Q4N3T7D2", "name": "card-fraud", "state": "succeeded", "rows": {"scored": 5_000},
         "model": {"reference": "card-fraud@3", "sha256": "9f86d081884c7d65"}, "outputs": ["/data/scored"], "phases": [],
         "warnings": []
     });
-    check(&job_result(&parse_result(result), &Look::plain(80)), include_str!("texts/prediction.txt"), 80);
+    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), include_str!("texts/prediction.txt"), 80);
 }
 
 #[test]
 fn an_empty_result_has_only_a_headline() {
-    assert_eq!(job_result(&JobResult::default(), &Look::plain(80)), "job, unknown\n");
+    assert_eq!(job_result(&JobResult::default(), &OutputStyle::plain(80)), "job, unknown\n");
 }

@@ -2,75 +2,78 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use sheaf_cluster::Event;
-use sheaf_cluster::durable::{Entry, Reply};
+use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
-use sheaf_records::fault::{Fault, Kind};
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 
-use super::{internal, unavailable, wire_error, workers};
-use crate::context::{Context, Spec, now};
+use super::{internal, list_workers, unavailable, wire_error};
+use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
 use crate::crash;
-use crate::event_loop::Input;
-use crate::validate::{Checked, Known, validate};
+use crate::event_loop::LoopInput;
+use crate::validate::{PinnedModels, ValidatedRequest, validate};
 
 /// The number of lock stripes, which bounds how many requests are validated concurrently.
-const GATES: usize = 16;
+const LOCK_STRIPES: usize = 16;
 
 /// The maximum lengths of an idempotency key and a namespace, in bytes.
-const LONGEST_KEY: usize = 256;
-const LONGEST_NAMESPACE: usize = 63;
+const MAX_KEY_BYTES: usize = 256;
+const MAX_NAMESPACE_BYTES: usize = 63;
 
 /// Striped locks that serialize submissions with the same idempotency key.
 #[derive(Debug, Default)]
-pub struct Gates([Mutex<()>; GATES]);
+pub struct SubmitLocks([Mutex<()>; LOCK_STRIPES]);
 
-impl Gates {
-    async fn pass(&self, key: &str) -> MutexGuard<'_, ()> {
+impl SubmitLocks {
+    async fn lock_key(&self, key: &str) -> MutexGuard<'_, ()> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
-        self.0[hasher.finish() as usize % GATES].lock().await
+        self.0[hasher.finish() as usize % LOCK_STRIPES].lock().await
     }
 }
 
 /// The idempotency key and the scheduling options of a submission.
 #[derive(Debug, Clone)]
-pub struct Ticket {
+pub struct SubmitOptions {
     key: String,
     namespace: String,
     priority: i32,
     deadline_ms: Option<u64>,
 }
 
-impl Ticket {
+impl SubmitOptions {
     /// Validates the key and the namespace. Keys are scoped to their namespace, and an empty key is replaced by a
     /// unique one.
     pub fn new(key: String, namespace: String, priority: i32, deadline_ms: Option<u64>) -> Result<Self, Status> {
         let namespace = if namespace.is_empty() { "default".to_owned() } else { namespace };
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
-        if namespace.len() > LONGEST_NAMESPACE || !namespace.chars().all(plain) {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
+        if namespace.len() > MAX_NAMESPACE_BYTES || !namespace.chars().all(is_allowed) {
             return Err(Status::invalid_argument(format!(
-                "invalid namespace `{namespace}`; use at most {LONGEST_NAMESPACE} characters from a-z, 0-9, `-`, `_` and `.`"
+                "invalid namespace `{namespace}`; use at most {MAX_NAMESPACE_BYTES} characters from a-z, 0-9, `-`, `_` and `.`"
             )));
         }
-        if key.len() > LONGEST_KEY {
-            return Err(Status::invalid_argument(format!("the key has {} bytes; at most {LONGEST_KEY} are allowed", key.len())));
+        if key.len() > MAX_KEY_BYTES {
+            return Err(Status::invalid_argument(format!(
+                "the key has {} bytes; at most {MAX_KEY_BYTES} are allowed",
+                key.len()
+            )));
         }
         let key = if key.is_empty() { ulid::Ulid::new().to_string() } else { format!("{namespace}/{key}") };
         Ok(Self { key, namespace, priority, deadline_ms })
     }
 
     /// Returns the job that was already submitted with this key, if any.
-    pub async fn known(&self, context: &Context) -> Result<Option<JobId>, Fault> {
+    pub async fn find_existing_job(&self, context: &CoordinatorContext) -> Result<Option<JobId>, ExecutionError> {
         context.read(|jobs| jobs.0.keys.get(&self.key).cloned()).await
     }
 }
 
 /// The outcome of a submission.
 #[derive(Debug, Default)]
-pub struct Accepted {
+pub struct SubmitOutcome {
     /// The job id. It is empty if the request has errors.
     pub job: String,
     /// Whether the job is new, rather than an existing job with the same key.
@@ -82,78 +85,96 @@ pub struct Accepted {
 }
 
 /// Accepts a job request, or returns its validation errors. A time that is already pinned in `spec` is kept.
-pub async fn submit(context: &Context, gates: &Gates, spec: Spec, ticket: Ticket) -> Result<Accepted, Status> {
-    let _gate = gates.pass(&ticket.key).await;
-    context.accepting()?;
-    if let Some(earlier) = earlier(context, &spec, &ticket.key).await? {
+pub async fn submit(
+    context: &CoordinatorContext,
+    locks: &SubmitLocks,
+    spec: AcceptedJobSpec,
+    options: SubmitOptions,
+) -> Result<SubmitOutcome, Status> {
+    let _guard = locks.lock_key(&options.key).await;
+    context.check_accepting()?;
+    if let Some(earlier) = find_duplicate(context, &spec, &options.key).await? {
         return Ok(earlier);
     }
     let accepted = now();
-    let spec = match checked(context, spec, accepted).await {
+    let spec = match validate_request(context, spec, accepted).await {
         Ok(spec) => spec,
-        Err(fault) if fault.kind == Kind::Internal => return Err(internal(fault)),
-        Err(fault) => return Ok(Accepted { errors: wire_errors(fault), ..Accepted::default() }),
+        Err(fault) if fault.kind == ExecutionErrorKind::Internal => return Err(internal(fault)),
+        Err(fault) => return Ok(SubmitOutcome { errors: wire_errors(fault), ..SubmitOutcome::default() }),
     };
     let hash = context.documents.put(&spec).await.map_err(internal)?;
-    let (job, fresh) = enqueue(context, hash, ticket, accepted).await.map_err(internal)?;
-    Ok(Accepted { job: job.0, fresh, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
+    let (job, fresh) = enqueue(context, hash, options, accepted).await.map_err(internal)?;
+    Ok(SubmitOutcome { job: job.0, fresh, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
 }
 
 /// Returns the job that was already submitted with this key. Fails if that job has a different request.
-async fn earlier(context: &Context, spec: &Spec, key: &str) -> Result<Option<Accepted>, Status> {
+async fn find_duplicate(
+    context: &CoordinatorContext,
+    spec: &AcceptedJobSpec,
+    key: &str,
+) -> Result<Option<SubmitOutcome>, Status> {
     let wanted = key.to_owned();
     let known = context.log.read(move |jobs| {
         let job = jobs.0.keys.get(&wanted)?;
         Some((job.clone(), jobs.0.jobs.get(job)?.spec.clone()))
     });
     let Some((job, hash)) = known.await.map_err(unavailable)? else { return Ok(None) };
-    let old: Spec = context.documents.get(&hash).await.map_err(internal)?;
-    if !spec.order.clone().with_now(old.now_ns).repeats(&old.order) || spec.retry_of != old.retry_of {
+    let old: AcceptedJobSpec = context.documents.get(&hash).await.map_err(internal)?;
+    if !spec.order.clone().with_now(old.now_ns).is_resubmission_of(&old.order) || spec.retry_of != old.retry_of {
         let key = key.split_once('/').map_or(key, |(_, key)| key);
         return Err(Status::already_exists(format!(
             "the key `{key}` was already used for job {job}, which has a different definition; use a new key"
         )));
     }
-    Ok(Some(Accepted { job: job.0, fresh: false, errors: Vec::new(), estimate: Some((&old.estimate).into()) }))
+    Ok(Some(SubmitOutcome { job: job.0, fresh: false, errors: Vec::new(), estimate: Some((&old.estimate).into()) }))
 }
 
 /// Pins the request's time and validates the request against the data.
-async fn checked(context: &Context, spec: Spec, accepted: Millis) -> Result<Spec, Fault> {
+async fn validate_request(
+    context: &CoordinatorContext,
+    spec: AcceptedJobSpec,
+    accepted: Millis,
+) -> Result<AcceptedJobSpec, ExecutionError> {
     let now_ns = if spec.now_ns == 0 { accepted.0 as i64 * 1_000_000 } else { spec.now_ns };
     let order = spec.order.with_now(now_ns);
-    let known = Known { existing: spec.existing, earlier: spec.earlier };
-    let Checked { data, mut estimate, existing, earlier, scored } = validate(context, &order, known, now_ns).await?;
-    let workers = workers(context).await.map_err(|status| Fault::internal(status.message()))?;
+    let known = PinnedModels { existing: spec.existing, earlier: spec.earlier };
+    let ValidatedRequest { data, mut estimate, existing, earlier, scored } = validate(context, &order, known, now_ns).await?;
+    let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
     estimate.workers = workers.len() as u32;
     estimate.memory_bytes = workers.iter().map(|worker| worker.memory_bytes).sum();
-    Ok(Spec { order, now_ns, data, existing, earlier, scored, estimate, retry_of: spec.retry_of, cause: spec.cause })
+    Ok(AcceptedJobSpec { order, now_ns, data, existing, earlier, scored, estimate, retry_of: spec.retry_of, cause: spec.cause })
 }
 
 /// Writes the job into the log and queues it.
-async fn enqueue(context: &Context, spec: String, ticket: Ticket, accepted: Millis) -> Result<(JobId, bool), Fault> {
-    let Ticket { key, namespace, priority, deadline_ms } = ticket;
+async fn enqueue(
+    context: &CoordinatorContext,
+    spec: String,
+    options: SubmitOptions,
+    accepted: Millis,
+) -> Result<(JobId, bool), ExecutionError> {
+    let SubmitOptions { key, namespace, priority, deadline_ms } = options;
     let job = JobId(ulid::Ulid::new().to_string());
-    context.needs(&job, vec![spec.clone()], false).await?;
+    context.write_gc_roots(&job, vec![spec.clone()], false).await?;
     let deadline = deadline_ms.map(|ms| accepted.plus(Millis(ms)));
     let key = Some(key);
-    let entry = Entry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted };
+    let entry = ClusterLogEntry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted };
     let context = context.clone();
     // Use a separate task, so that a client disconnect cannot leave a job logged but not queued.
     let accepting = tokio::spawn(async move {
-        let Reply::Submitted { job, fresh } = context.propose(entry).await? else {
-            return Err(Fault::internal("the log returned an unexpected reply to a job submission"));
+        let LogEntryReply::Submitted { job, fresh } = context.propose(entry).await? else {
+            return Err(ExecutionError::internal("the log returned an unexpected reply to a job submission"));
         };
         crash::point("after-submit-logged");
         if fresh {
-            let queued = Event::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted };
-            context.events.send(Input::Event(queued));
+            let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted };
+            context.events.send(LoopInput::Event(queued));
         }
         Ok((job, fresh))
     });
-    accepting.await.map_err(|e| Fault::internal(format!("the task that accepts the job failed: {e}")))?
+    accepting.await.map_err(|e| ExecutionError::internal(format!("the task that accepts the job failed: {e}")))?
 }
 
-fn wire_errors(fault: Fault) -> Vec<v1::JobError> {
+fn wire_errors(fault: ExecutionError) -> Vec<v1::JobError> {
     match fault.errors.is_empty() {
         true => vec![v1::JobError { path: String::new(), message: fault.message, hint: String::new() }],
         false => fault.errors.iter().map(wire_error).collect(),

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::json;
-use sheaf_cluster::durable::{JobRecord, JobState, Outcome};
+use sheaf_cluster::durable::{JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
 use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
 pub use super::find::name as state_name;
-use super::{internal, waiting, wire_kind};
-use crate::context::{Context, Spec};
+use super::{internal, waiting_reason, wire_kind};
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
 
 /// The maximum number of cached requests.
-const KEEP: usize = 20_000;
+const MAX_CACHED_REQUESTS: usize = 20_000;
 
 /// The fields of a job request that listings need.
 #[derive(Debug, Clone, Default)]
-struct Brief {
+struct RequestDigest {
     name: String,
     retry_of: String,
     estimate: v1::JobEstimate,
@@ -27,47 +27,58 @@ struct Brief {
 
 /// Builds job summaries, and caches request fields so that listings do not reread the requests.
 #[derive(Debug, Default)]
-pub struct Briefs(Mutex<BTreeMap<String, Arc<Brief>>>);
+pub struct JobSummarizer(Mutex<BTreeMap<String, Arc<RequestDigest>>>);
 
-impl Briefs {
-    async fn of(&self, context: &Context, spec: &str) -> Result<Arc<Brief>, Status> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec).cloned();
-        if let Some(brief) = known {
-            return Ok(brief);
+impl JobSummarizer {
+    async fn load_digest(&self, context: &CoordinatorContext, spec: &str) -> Result<Arc<RequestDigest>, Status> {
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec).cloned();
+        if let Some(digest) = cached {
+            return Ok(digest);
         }
-        let read: Spec = context.documents.get(spec).await.map_err(internal)?;
-        let brief = Arc::new(Brief {
+        let read: AcceptedJobSpec = context.documents.get(spec).await.map_err(internal)?;
+        let digest = Arc::new(RequestDigest {
             name: read.order.job().name.clone(),
             retry_of: read.retry_of.unwrap_or_default(),
             estimate: (&read.estimate).into(),
         });
-        let mut briefs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if briefs.len() >= KEEP {
-            briefs.clear();
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= MAX_CACHED_REQUESTS {
+            cache.clear();
         }
-        briefs.insert(spec.to_owned(), Arc::clone(&brief));
-        Ok(brief)
+        cache.insert(spec.to_owned(), Arc::clone(&digest));
+        Ok(digest)
     }
 
     /// Returns a job's summary for a listing. An unreadable request yields a placeholder name rather than failing the
     /// listing.
-    pub async fn listed(&self, context: &Context, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
-        let brief = self.of(context, &record.spec).await.unwrap_or_else(|status| {
+    pub async fn summary_for_listing(
+        &self,
+        context: &CoordinatorContext,
+        job: &JobId,
+        record: &JobRecord,
+    ) -> Result<v1::JobSummary, Status> {
+        let digest = self.load_digest(context, &record.spec).await.unwrap_or_else(|status| {
             tracing::warn!(job = job.0, error = status.message(), "could not read the request of a job");
-            Arc::new(Brief { name: "(job request missing from the store)".into(), ..Brief::default() })
+            Arc::new(RequestDigest { name: "(job request missing from the store)".into(), ..RequestDigest::default() })
         });
-        self.told(&brief, context, job, record).await
+        self.build_summary(&digest, context, job, record).await
     }
 
     /// Returns a job's summary, without its result.
-    pub async fn summary(&self, context: &Context, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
-        let brief = self.of(context, &record.spec).await?;
-        self.told(&brief, context, job, record).await
+    pub async fn summary(&self, context: &CoordinatorContext, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
+        let digest = self.load_digest(context, &record.spec).await?;
+        self.build_summary(&digest, context, job, record).await
     }
 
-    async fn told(&self, brief: &Brief, context: &Context, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
+    async fn build_summary(
+        &self,
+        digest: &RequestDigest,
+        context: &CoordinatorContext,
+        job: &JobId,
+        record: &JobRecord,
+    ) -> Result<v1::JobSummary, Status> {
         let (error, error_kind) = match &record.state {
-            JobState::Ended(Outcome::Failed { kind, message, .. }) => (message.clone(), wire_kind(*kind)),
+            JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (message.clone(), wire_kind(*kind)),
             _ => (String::new(), v1::FailKind::Unspecified),
         };
         let open = !record.has_ended();
@@ -75,10 +86,10 @@ impl Briefs {
         let time = |time: Option<Millis>| time.map_or(0, |t| t.0);
         Ok(v1::JobSummary {
             job: job.0.clone(),
-            name: brief.name.clone(),
+            name: digest.name.clone(),
             state: state_name(&record.state).to_owned(),
             phase: phase.map_or_else(String::new, |p| p.name.clone()),
-            waiting: if open { waiting(context, job).await? } else { String::new() },
+            waiting: if open { waiting_reason(context, job).await? } else { String::new() },
             namespace: record.namespace.clone(),
             priority: record.priority,
             submitted_ms: record.submitted.0,
@@ -86,14 +97,14 @@ impl Briefs {
             restarts: record.restarts,
             ended_ms: time(record.ended),
             deadline_ms: time(record.deadline),
-            progress: if open { context.feeds.of(job).progress() } else { None },
+            progress: if open { context.feeds.for_job(job).progress() } else { None },
             error,
             error_kind: error_kind.into(),
             cancel_requested: record.cancel_requested,
-            retry_of: brief.retry_of.clone(),
+            retry_of: digest.retry_of.clone(),
             phases: phases(record),
-            stages: if phase.is_some_and(|p| p.name == "prepare") { context.board.stages(job) } else { Vec::new() },
-            estimate: Some(brief.estimate),
+            stages: if phase.is_some_and(|p| p.name == "prepare") { context.query_registry.stages(job) } else { Vec::new() },
+            estimate: Some(digest.estimate),
             ..Default::default()
         })
     }
@@ -110,19 +121,19 @@ fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
 }
 
 /// Serializes a job's result for clients, adding the store location so that they can find the model.
-pub fn told(context: &Context, result: JobResult) -> String {
-    json!(JobResult { store: Some(context.base.clone()), ..result }).to_string()
+pub fn serialize_result(context: &CoordinatorContext, result: JobResult) -> String {
+    json!(JobResult { store: Some(context.store_root.clone()), ..result }).to_string()
 }
 
 /// Returns a job's result as JSON, or an empty string if it has none.
-pub async fn result(context: &Context, record: &JobRecord) -> Result<String, Status> {
+pub async fn result(context: &CoordinatorContext, record: &JobRecord) -> Result<String, Status> {
     let hash = match &record.state {
-        JobState::Ended(Outcome::Succeeded { result }) => Some(result),
-        JobState::Ended(Outcome::Failed { result, .. }) => result.as_ref(),
+        JobState::Ended(JobOutcome::Succeeded { result }) => Some(result),
+        JobState::Ended(JobOutcome::Failed { result, .. }) => result.as_ref(),
         _ => None,
     };
     match hash {
-        Some(hash) => Ok(told(context, context.documents.get(hash).await.map_err(internal)?)),
+        Some(hash) => Ok(serialize_result(context, context.documents.get(hash).await.map_err(internal)?)),
         None => Ok(String::new()),
     }
 }

@@ -6,25 +6,25 @@ use sheaf_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::account::Account;
-use crate::context::Context;
-use crate::driver::account::work;
-use crate::event_loop::Input;
+use crate::context::CoordinatorContext;
+use crate::driver::timing_report::summarize_timings;
+use crate::event_loop::LoopInput;
+use crate::stage_timings::StageTimings;
 
 /// Fills in `times` and `work`. For a job that ended long ago, the timings are available only in its result.
-pub async fn fill(context: &Context, job: &JobId, summary: &mut v1::JobSummary) -> Result<(), Status> {
-    let (reply, accounts) = oneshot::channel();
-    context.events.send(Input::Accounts(job.clone(), reply));
-    let accounts = accounts.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-    summary.times = accounts.iter().flat_map(|(phase, account)| splits(phase, account)).collect();
-    if !accounts.is_empty() {
-        summary.work = json!(work(&accounts)).to_string();
+pub async fn add_timings(context: &CoordinatorContext, job: &JobId, summary: &mut v1::JobSummary) -> Result<(), Status> {
+    let (reply, timings) = oneshot::channel();
+    context.events.send(LoopInput::GetTimings(job.clone(), reply));
+    let timings = timings.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
+    summary.times = timings.iter().flat_map(|(phase, account)| to_time_splits(phase, account)).collect();
+    if !timings.is_empty() {
+        summary.work = json!(summarize_timings(&timings)).to_string();
     }
     Ok(())
 }
 
-fn splits(phase: &str, account: &Account) -> Vec<v1::TimeSplit> {
-    let split = |(worker, part): (&u64, &crate::account::WorkerAccount)| v1::TimeSplit {
+fn to_time_splits(phase: &str, timings: &StageTimings) -> Vec<v1::TimeSplit> {
+    let split = |(worker, part): (&u64, &crate::stage_timings::WorkerStageTimings)| v1::TimeSplit {
         phase: phase.to_owned(),
         worker: *worker,
         read_ns: part.read_ns,
@@ -35,5 +35,5 @@ fn splits(phase: &str, account: &Account) -> Vec<v1::TimeSplit> {
         bytes: part.bytes_read,
         shards: part.shards,
     };
-    account.workers.iter().map(split).collect()
+    timings.workers.iter().map(split).collect()
 }

@@ -2,27 +2,34 @@
 
 use std::ops::Range;
 
-use super::{Engine, Sender, context};
-use crate::command::Command;
-use crate::coverage::Block;
+use super::{ReportSource, SchedulerStateMachine, context};
+use crate::command::SchedulerCommand;
+use crate::coverage::ShardBlock;
 use crate::durable::FailKind;
 use crate::exchange::{ExchangeEvent, ExchangeMessage};
 use crate::id::Step;
-use crate::lease::{Refusal, StepRun, Verdict};
-use crate::run::Context;
+use crate::lease::{PartialVerdict, RejectionReason, StepRun};
+use crate::stage_run::SchedulingContext;
 
 /// The shards that a partial covers.
 pub(super) enum PartialShards {
     /// A node of the reduction tree.
-    Block(Block),
+    Block(ShardBlock),
     /// Any range, for an integer sum.
     Sum(Range<u32>),
 }
 
-impl Engine {
+impl SchedulerStateMachine {
     /// Accepts or rejects a partial, and completes the step once all shards are covered.
-    pub(super) fn judge_partial(&mut self, from: Sender, step: Step, shards: PartialShards, digest: u64, out: &mut Vec<Command>) {
-        let Sender { worker, stage, token } = from;
+    pub(super) fn handle_partial(
+        &mut self,
+        from: ReportSource,
+        step: Step,
+        shards: PartialShards,
+        digest: u64,
+        out: &mut Vec<SchedulerCommand>,
+    ) {
+        let ReportSource { worker, stage, token } = from;
         if !self.workers.touch(worker, self.now) {
             return;
         }
@@ -33,55 +40,56 @@ impl Engine {
             PartialShards::Sum(range) => (self.tokens.term(), range.clone()),
         };
         let verdict = match (run.step.as_mut(), &shards) {
-            (None, _) => Verdict::Refuse(Refusal::NoStep),
-            (Some(now), _) if now.step != step => Verdict::Refuse(Refusal::OtherStep { current: now.step }),
-            (Some(now), PartialShards::Block(block)) => now.judge((worker, token), term, *block, digest, self.now),
-            (Some(now), PartialShards::Sum(_)) => now.judge_range((worker, token), term, range.clone(), digest, self.now),
+            (None, _) => PartialVerdict::Reject(RejectionReason::NoStep),
+            (Some(now), _) if now.step != step => PartialVerdict::Reject(RejectionReason::OtherStep { current: now.step }),
+            (Some(now), PartialShards::Block(block)) => now.submit_block((worker, token), term, *block, digest, self.now),
+            (Some(now), PartialShards::Sum(_)) => now.submit_range((worker, token), term, range.clone(), digest, self.now),
         };
-        let refuse = |refusal: Refusal| {
+        let reject = |refusal: RejectionReason| {
             let (stage, reason) = (stage.clone(), refusal.to_string());
             match &shards {
-                PartialShards::Block(block) => Command::Refuse { worker, stage, step, block: *block, reason },
-                PartialShards::Sum(range) => Command::RefuseSum { worker, stage, step, range: range.clone(), reason },
+                PartialShards::Block(block) => SchedulerCommand::Reject { worker, stage, step, block: *block, reason },
+                PartialShards::Sum(range) => SchedulerCommand::RejectSum { worker, stage, step, range: range.clone(), reason },
             }
         };
         match verdict {
-            Verdict::Accept => {
+            PartialVerdict::Accept => {
                 let is_held = run.record_holder(worker, range.clone());
                 out.push(match shards {
-                    PartialShards::Block(block) => Command::Accept { stage: stage.clone(), step, block },
-                    PartialShards::Sum(_) => Command::AcceptSum { stage: stage.clone(), step, range },
+                    PartialShards::Block(block) => SchedulerCommand::Accept { stage: stage.clone(), step, block },
+                    PartialShards::Sum(_) => SchedulerCommand::AcceptSum { stage: stage.clone(), step, range },
                 });
                 if run.step.as_ref().is_some_and(StepRun::is_complete) {
-                    let judged = run.finished(context!(self, &mut *out));
+                    let pace_verdicts = run.record_step_timings(context!(self, &mut *out));
                     if !is_held {
-                        out.push(Command::CompleteStep { stage: stage.clone(), step });
+                        out.push(SchedulerCommand::CompleteStep { stage: stage.clone(), step });
                     }
-                    self.judge(&stage, judged, out);
+                    self.apply_pace_verdicts(&stage, pace_verdicts, out);
                 }
                 if !self.workers.draining().is_empty() {
                     self.finish_drains(out);
                 }
             }
-            Verdict::Refuse(refusal) => out.push(refuse(refusal)),
-            Verdict::Tangled(missing) => {
-                out.push(refuse(Refusal::Covered));
-                run.again(missing, None, context!(self, &mut *out));
+            PartialVerdict::Reject(refusal) => out.push(reject(refusal)),
+            PartialVerdict::PartlyCovered(missing) => {
+                out.push(reject(RejectionReason::Covered));
+                run.reassign(missing, None, context!(self, &mut *out));
                 self.finish_drains(out);
             }
-            Verdict::Nondeterministic(shards) => {
+            PartialVerdict::Nondeterministic(shards) => {
                 let message = format!(
-                    "nondeterministic partial: shards {}..{} of {} step {step} produced two different results, the second on worker {worker}",
+                    "nondeterministic partial: shards {}..{} of {} step {step} produced two different results, the second \
+                     on worker {worker}",
                     shards.start,
                     shards.end,
                     run.name()
                 );
-                self.fail(&stage.job, FailKind::Internal, message, out);
+                self.fail_job(&stage.job, FailKind::Internal, message, out);
             }
         }
     }
 
-    pub(super) fn handle_exchange(&mut self, message: ExchangeMessage<ExchangeEvent>, out: &mut Vec<Command>) {
+    pub(super) fn handle_exchange(&mut self, message: ExchangeMessage<ExchangeEvent>, out: &mut Vec<SchedulerCommand>) {
         if let ExchangeEvent::Reduced { worker, .. } | ExchangeEvent::Failed { worker, .. } = &message.body
             && !self.workers.touch(*worker, self.now)
         {
@@ -93,7 +101,7 @@ impl Engine {
     }
 
     /// Advances every reduce-scatter step after an event, and releases the draining workers that are no longer needed.
-    pub(super) fn advance_exchanges(&mut self, out: &mut Vec<Command>) {
+    pub(super) fn advance_exchanges(&mut self, out: &mut Vec<SchedulerCommand>) {
         let mut has_ended = false;
         for run in self.stages.values_mut() {
             has_ended |= run.advance_exchange(context!(self, &mut *out));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::datatypes::{Date32Type, TimestampNanosecondType};
 use sheaf_job::features::op::DatePart;
-use sheaf_job::features::zone::Zone;
+use sheaf_job::features::zone::TimeZoneSpec;
 
-use crate::features::kinds::Type;
+use crate::features::column_types::FeatureType;
 
 const NS_PER_S: i64 = 1_000_000_000;
 const NS_PER_DAY: i64 = 86_400 * NS_PER_S;
@@ -19,7 +19,7 @@ pub(crate) fn split_ns(ns: i64) -> (i64, i64) {
 
 /// Converts days since 1970-01-01 to `(year, month, day)`, using `civil_from_days` from Howard Hinnant's
 /// "chrono-compatible low-level date algorithms".
-pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
+pub(crate) fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);
@@ -38,50 +38,50 @@ fn day_of_week(days: i64) -> i64 {
 
 /// Returns the day of the year, from 1 to 366.
 fn day_of_year(days: i64) -> i64 {
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     let leap = (year % 4 == 0 && year % 100 != 0) || year % 400 == 0;
-    const BEFORE: [i64; 12] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334];
-    BEFORE[(month - 1) as usize] + day + i64::from(leap && month > 2)
+    const DAYS_BEFORE_MONTH: [i64; 12] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334];
+    DAYS_BEFORE_MONTH[(month - 1) as usize] + day + i64::from(leap && month > 2)
 }
 
 /// Returns the ISO 8601 week number. Weeks begin on Monday, and week 1 contains the year's first Thursday.
-fn week(days: i64) -> i64 {
+fn iso_week(days: i64) -> i64 {
     (day_of_year(days + 3 - day_of_week(days)) - 1) / 7 + 1
 }
 
-fn part_of(part: DatePart, days: i64, of_day: i64) -> i32 {
+fn date_part(part: DatePart, days: i64, nanos_of_day: i64) -> i32 {
     let value = match part {
-        DatePart::Year => civil(days).0,
-        DatePart::Month => civil(days).1,
-        DatePart::Day => civil(days).2,
-        DatePart::Hour => of_day / 3_600_000_000_000,
-        DatePart::Minute => of_day / 60_000_000_000 % 60,
+        DatePart::Year => civil_from_days(days).0,
+        DatePart::Month => civil_from_days(days).1,
+        DatePart::Day => civil_from_days(days).2,
+        DatePart::Hour => nanos_of_day / 3_600_000_000_000,
+        DatePart::Minute => nanos_of_day / 60_000_000_000 % 60,
         DatePart::DayOfWeek => day_of_week(days),
         DatePart::DayOfYear => day_of_year(days),
         DatePart::IsWeekend => i64::from(day_of_week(days) >= 5),
-        DatePart::Week => week(days),
-        DatePart::Quarter => (civil(days).1 + 2) / 3,
+        DatePart::Week => iso_week(days),
+        DatePart::Quarter => (civil_from_days(days).1 + 2) / 3,
     };
     // The largest possible value is a year, at most 5,881,580 for 32-bit days, so the cast is lossless.
     value as i32
 }
 
 /// Extracts `part` from every row. Timestamps are converted to local time in `zone` first. Nulls stay null.
-pub(crate) fn extract(array: &ArrayRef, ty: Type, part: DatePart, zone: Option<Zone>) -> ArrayRef {
-    let out: Int32Array = if ty == Type::Date {
-        array.as_primitive::<Date32Type>().iter().map(|v| v.map(|d| part_of(part, i64::from(d), 0))).collect()
+pub(crate) fn extract(array: &ArrayRef, ty: FeatureType, part: DatePart, zone: Option<TimeZoneSpec>) -> ArrayRef {
+    let out: Int32Array = if ty == FeatureType::Date {
+        array.as_primitive::<Date32Type>().iter().map(|v| v.map(|d| date_part(part, i64::from(d), 0))).collect()
     } else {
         let stamps = array.as_primitive::<TimestampNanosecondType>().iter();
-        stamps.map(|v| v.map(|ns| clock(ns, zone)).map(|(days, of_day)| part_of(part, days, of_day))).collect()
+        stamps.map(|v| v.map(|ns| local_day_and_time(ns, zone)).map(|(days, of_day)| date_part(part, days, of_day))).collect()
     };
     Arc::new(out)
 }
 
 /// Returns the days since 1970-01-01 and the nanoseconds since midnight in the local time of `zone`.
-fn clock(ns: i64, zone: Option<Zone>) -> (i64, i64) {
+fn local_day_and_time(ns: i64, zone: Option<TimeZoneSpec>) -> (i64, i64) {
     let (days, of_day) = split_ns(ns);
-    let ahead = zone.map_or(0, |zone| i64::from(zone.ahead(ns.div_euclid(NS_PER_S))));
-    let of_day = of_day + ahead * NS_PER_S;
+    let utc_offset = zone.map_or(0, |zone| i64::from(zone.utc_offset(ns.div_euclid(NS_PER_S))));
+    let of_day = of_day + utc_offset * NS_PER_S;
     (days + of_day.div_euclid(NS_PER_DAY), of_day.rem_euclid(NS_PER_DAY))
 }
 
@@ -96,10 +96,10 @@ mod tests {
         for days in (-800_000..800_000).step_by(37) {
             let date = epoch + chrono::Duration::days(days);
             let expected = (i64::from(date.year()), i64::from(date.month()), i64::from(date.day()));
-            assert_eq!(civil(days), expected);
+            assert_eq!(civil_from_days(days), expected);
             assert_eq!(day_of_year(days), i64::from(date.ordinal()));
             assert_eq!(day_of_week(days), i64::from(date.weekday().num_days_from_monday()));
-            assert_eq!(week(days), i64::from(date.iso_week().week()));
+            assert_eq!(iso_week(days), i64::from(date.iso_week().week()));
         }
     }
 }

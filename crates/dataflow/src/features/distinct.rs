@@ -4,47 +4,47 @@
 use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::Float64Type;
-use sheaf_learn::lexicon::Lexicon;
+use sheaf_learn::interner::StringInterner;
 use sheaf_learn::shard::NULL;
 
 use crate::features::FitError;
-use crate::features::kinds::Type;
-use crate::features::render::each_text;
+use crate::features::canonical_string::for_each_string;
+use crate::features::column_types::FeatureType;
 
 /// The dictionary code of every row, and the string of every code.
-type Coded = (Vec<u32>, Vec<Box<[u8]>>);
+type DictionaryEncoded = (Vec<u32>, Vec<Box<[u8]>>);
 
 /// Dictionary-encodes a column. Missing values get the code [`NULL`]. Different values with the same string (0 and -0)
 /// get separate codes.
-pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitError> {
-    let (mut codes, firsts) = match ty {
-        Type::Text => {
+pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<DictionaryEncoded, FitError> {
+    let (mut codes, first_rows) = match ty {
+        FeatureType::Text => {
             let text = array.as_string::<i32>();
-            number(array, |row| text.value(row).as_bytes())
+            assign_codes(array, |row| text.value(row).as_bytes())
         }
-        Type::Bool => {
+        FeatureType::Bool => {
             let values = array.as_boolean();
-            number(array, |row| if values.value(row) { &[1] } else { &[0] })
+            assign_codes(array, |row| if values.value(row) { &[1] } else { &[0] })
         }
-        Type::Vector => {
+        FeatureType::Vector => {
             let vectors = array.as_list::<i32>();
             let (ends, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>().values());
             let bytes = numbers.inner().as_slice();
-            number(array, |row| &bytes[ends[row] as usize * 8..ends[row + 1] as usize * 8])
+            assign_codes(array, |row| &bytes[ends[row] as usize * 8..ends[row + 1] as usize * 8])
         }
         _ => {
             let data = array.to_data();
             let width = array.data_type().primitive_width().unwrap_or(1);
             let (start, bytes) = (data.offset() * width, data.buffers()[0].as_slice());
-            number(array, |row| &bytes[start + row * width..][..width])
+            assign_codes(array, |row| &bytes[start + row * width..][..width])
         }
     };
-    let made = |source| FitError::Arrow { what: "pick distinct values".into(), source };
-    let picked = take(array, &UInt32Array::from(firsts), None).map_err(made)?;
+    let arrow_error = |source| FitError::Arrow { what: "pick distinct values".into(), source };
+    let picked = take(array, &UInt32Array::from(first_rows), None).map_err(arrow_error)?;
     let mut values: Vec<Box<[u8]>> = Vec::with_capacity(picked.len());
     // NaN is non-null in the array, but counts as a missing value.
     let mut present = Vec::with_capacity(picked.len());
-    each_text(&picked, ty, |_, text| {
+    for_each_string(&picked, ty, |_, text| {
         present.push(text.is_some());
         values.push(text.map_or_else(Box::default, |t| t.as_bytes().into()));
     });
@@ -57,18 +57,18 @@ pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitErr
 
 /// Assigns codes to distinct values in order of first appearance. Returns the code of every row and the first row of
 /// every code.
-fn number<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec<u32>, Vec<u32>) {
-    let (mut known, mut firsts) = (Lexicon::default(), Vec::new());
+fn assign_codes<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec<u32>, Vec<u32>) {
+    let (mut lexicon, mut first_rows) = (StringInterner::default(), Vec::new());
     let mut codes = Vec::with_capacity(array.len());
     let nulls = array.nulls();
     for row in 0..array.len() {
-        let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { known.code(value(row)) };
-        if code as usize == firsts.len() {
-            firsts.push(row as u32);
+        let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { lexicon.intern(value(row)) };
+        if code as usize == first_rows.len() {
+            first_rows.push(row as u32);
         }
         codes.push(code);
     }
-    (codes, firsts)
+    (codes, first_rows)
 }
 
 #[cfg(test)]
@@ -78,10 +78,10 @@ mod tests {
     use arrow::array::{BooleanArray, Float32Array, Int64Array, StringArray};
     use std::sync::Arc;
 
-    fn check(array: ArrayRef, ty: Type) {
-        let (codes, values) = distinct_texts(&array, ty).unwrap();
+    fn check(array: ArrayRef, ty: FeatureType) {
+        let (codes, values) = distinct_strings(&array, ty).unwrap();
         let mut rows = 0;
-        each_text(&array, ty, |row, text| {
+        for_each_string(&array, ty, |row, text| {
             let found = values.get(codes[row] as usize).map(|v| String::from_utf8_lossy(v).into_owned());
             assert_eq!(found.as_deref(), text.as_deref(), "{ty:?} row {row}");
             rows += 1;
@@ -90,15 +90,15 @@ mod tests {
     }
 
     #[test]
-    fn every_row_has_its_text() {
+    fn codes_decode_to_each_rows_string() {
         let texts = |n: usize| (0..n).map(|i| (i % 7 != 3).then(|| format!("v{}", i * i % 1009))).collect::<StringArray>();
-        check(Arc::new(texts(3000)), Type::Text);
-        check(Arc::new(texts(3000).slice(17, 900)), Type::Text);
-        check(Arc::new((0..500i64).map(|i| (i % 5 != 0).then_some(i % 40 - 20)).collect::<Int64Array>()), Type::Int(64));
-        check(Arc::new(Int64Array::from_iter_values(0..700).slice(40, 300)), Type::Int(64));
+        check(Arc::new(texts(3000)), FeatureType::Text);
+        check(Arc::new(texts(3000).slice(17, 900)), FeatureType::Text);
+        check(Arc::new((0..500i64).map(|i| (i % 5 != 0).then_some(i % 40 - 20)).collect::<Int64Array>()), FeatureType::Int(64));
+        check(Arc::new(Int64Array::from_iter_values(0..700).slice(40, 300)), FeatureType::Int(64));
         let floats = [1.0, -0.0, 0.0, f32::NAN, 0.1, -f32::NAN, 1.0];
-        check(Arc::new(floats.iter().map(|v| Some(*v)).chain([None]).collect::<Float32Array>()), Type::Float32);
-        check(Arc::new(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)])), Type::Bool);
-        check(Arc::new(StringArray::new_null(0)), Type::Text);
+        check(Arc::new(floats.iter().map(|v| Some(*v)).chain([None]).collect::<Float32Array>()), FeatureType::Float32);
+        check(Arc::new(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)])), FeatureType::Bool);
+        check(Arc::new(StringArray::new_null(0)), FeatureType::Text);
     }
 }

@@ -1,28 +1,31 @@
 //! Text embedding: represents a string as the mean of its word vectors.
 
 use arrow::array::ArrayRef;
-use sheaf_job::features::op::Embed;
-use sheaf_learn::text::Analyzer;
+use sheaf_job::features::op::EmbeddingOp;
+use sheaf_learn::text::TextAnalyzer;
 
-use crate::features::numeric::floats;
-use crate::features::render::each_text;
-use crate::features::run::Values;
-use crate::features::{FitError, Type};
+use crate::features::canonical_string::for_each_string;
+use crate::features::numeric::float_column;
+use crate::features::run::ColumnValues;
+use crate::features::{FeatureType, FitError};
 
 /// Looks up and averages word vectors.
-pub(crate) struct Embedder {
-    embed: Embed,
-    analyzer: Analyzer,
+pub(crate) struct TextEmbedder {
+    embed: EmbeddingOp,
+    analyzer: TextAnalyzer,
 }
 
-impl Embedder {
-    pub(crate) fn new(embed: Embed) -> Result<Self, FitError> {
-        let refused = |what: String| FitError::Data(format!("column `{}`: {what}", embed.column));
+impl TextEmbedder {
+    pub(crate) fn new(embed: EmbeddingOp) -> Result<Self, FitError> {
+        let invalid = |what: String| FitError::Data(format!("column `{}`: {what}", embed.column));
         let (size, columns) = (embed.vectors.size(), embed.outputs.len());
         if size != columns && !embed.vectors.words().is_empty() {
-            return Err(refused(format!("the word vectors have {size} dimensions, but there are {columns} output columns; the pipeline is corrupt or was modified")));
+            return Err(invalid(format!(
+                "the word vectors have {size} dimensions, but there are {columns} output columns; the pipeline is corrupt \
+                 or was modified"
+            )));
         }
-        let analyzer = Analyzer::new(&embed.analysis).map_err(refused)?;
+        let analyzer = TextAnalyzer::new(&embed.analysis).map_err(invalid)?;
         Ok(Self { embed, analyzer })
     }
 
@@ -31,22 +34,22 @@ impl Embedder {
     }
 
     /// Returns the named output columns, one per dimension.
-    pub(crate) fn encode(&self, array: &ArrayRef, ty: Type) -> Vec<(String, Values)> {
-        let Embed { vectors, outputs, .. } = &self.embed;
+    pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> Vec<(String, ColumnValues)> {
+        let EmbeddingOp { vectors, outputs, .. } = &self.embed;
         let mut columns = vec![vec![0.0_f64; array.len()]; outputs.len()];
         let mut sums = vec![0.0_f64; outputs.len()];
-        each_text(array, ty, |row, text| {
+        for_each_string(array, ty, |row, text| {
             let Some(text) = text else { return };
             let mut words = 0_u64;
             sums.fill(0.0);
-            self.analyzer.terms(&text, |word| {
+            self.analyzer.for_each_term(&text, |word| {
                 words += 1;
-                sums.iter_mut().zip(vectors.of(word).unwrap_or_default()).for_each(|(sum, x)| *sum += f64::from(*x));
+                sums.iter_mut().zip(vectors.vector_of(word).unwrap_or_default()).for_each(|(sum, x)| *sum += f64::from(*x));
             });
             for (column, sum) in columns.iter_mut().zip(&sums) {
                 column[row] = sum / words.max(1) as f64;
             }
         });
-        outputs.iter().cloned().zip(columns.into_iter().map(floats)).collect()
+        outputs.iter().cloned().zip(columns.into_iter().map(float_column)).collect()
     }
 }

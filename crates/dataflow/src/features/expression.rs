@@ -14,43 +14,43 @@ use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{Expr, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::prelude::SessionContext;
-use sheaf_job::features::frame::{listed, meant};
-use sheaf_job::features::{Expression, Sql};
-use sheaf_job::{JobError, Param};
+use sheaf_formats::types::UTC;
+use sheaf_job::features::frame::{format_name_list, suggest_name};
+use sheaf_job::features::{PlannedExpression, SqlExpressionPlanner};
+use sheaf_job::{JobError, JobParam};
+use sheaf_sql::functions::CLOCK_FUNCTIONS;
+use sheaf_sql::nesting_limit;
+use sheaf_sql::session::create_session;
+use sheaf_sql::sql::plan_expression;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 use crate::features::FitError;
-use crate::features::kinds::{Type, cast_to, type_name};
-use crate::functions::CLOCK;
-use crate::operators;
-use crate::session::create_session;
-use crate::sql::plan_expression;
-use crate::stores::{StoreOptions, Stores};
-use crate::types::UTC;
+use crate::features::column_types::{FeatureType, cast_to, type_name};
 
 /// Maximum length of an expression in bytes. Longer ones are rejected before parsing.
-const LONGEST: usize = 64 * 1024;
+const MAX_EXPRESSION_BYTES: usize = 64 * 1024;
 
 /// Plans expressions from column types alone, without access to data.
-pub(crate) struct Planning;
+pub(crate) struct ExpressionPlanner;
 
-impl Sql for Planning {
+impl SqlExpressionPlanner for ExpressionPlanner {
     fn plan(
         &self,
         path: &str,
         sql: &str,
-        columns: &[(String, Type)],
-        params: &BTreeMap<String, Param>,
-    ) -> Result<Expression, JobError> {
+        columns: &[(String, FeatureType)],
+        params: &BTreeMap<String, JobParam>,
+    ) -> Result<PlannedExpression, JobError> {
         plan(&planning_session(), path, sql, columns, params)
     }
 }
 
 /// A compiled expression, ready to evaluate.
-pub(crate) struct Compiled {
+pub(crate) struct CompiledExpression {
     text: String,
     schema: SchemaRef,
     physical: Arc<dyn PhysicalExpr>,
-    ty: Type,
+    ty: FeatureType,
 }
 
 /// Plans `sql` over `columns` and returns the columns and parameters that it reads, and its result type.
@@ -58,9 +58,9 @@ pub(crate) fn plan(
     session: &SessionContext,
     path: &str,
     sql: &str,
-    columns: &[(String, Type)],
-    params: &BTreeMap<String, Param>,
-) -> Result<Expression, JobError> {
+    columns: &[(String, FeatureType)],
+    params: &BTreeMap<String, JobParam>,
+) -> Result<PlannedExpression, JobError> {
     let schema = schema_of(columns);
     let (expr, used) = bind(session, path, sql, &schema, params)?;
     let mut reads: Vec<String> = Vec::new();
@@ -72,14 +72,14 @@ pub(crate) fn plan(
         }
         Ok(TreeNodeRecursion::Continue)
     })
-    .map_err(|e| planning(path, sql, &e, columns))?;
-    let physical = lower(session, expr, &schema).map_err(|e| planning(path, sql, &e, columns))?;
-    let data_type = physical.data_type(&schema).map_err(|e| planning(path, sql, &e, columns))?;
-    let ty = Type::of(&data_type).ok_or_else(|| {
+    .map_err(|e| planning_error(path, sql, &e, columns))?;
+    let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
+    let data_type = physical.data_type(&schema).map_err(|e| planning_error(path, sql, &e, columns))?;
+    let ty = FeatureType::from_arrow(&data_type).ok_or_else(|| {
         JobError::at(path, format!("`{sql}` has type {}, which is not supported for features", type_name(&data_type)))
             .hint("cast it: CAST(… AS DOUBLE), CAST(… AS VARCHAR)")
     })?;
-    Ok(Expression { reads, params: used, ty })
+    Ok(PlannedExpression { reads, params: used, ty })
 }
 
 /// Compiles `sql` over exactly the columns that it reads; its values are cast to `ty`.
@@ -87,17 +87,17 @@ pub(crate) fn compile(
     session: &SessionContext,
     path: &str,
     sql: &str,
-    columns: &[(String, Type)],
-    params: &BTreeMap<String, Param>,
-    ty: Type,
-) -> Result<Compiled, FitError> {
+    columns: &[(String, FeatureType)],
+    params: &BTreeMap<String, JobParam>,
+    ty: FeatureType,
+) -> Result<CompiledExpression, FitError> {
     let schema = schema_of(columns);
     let (expr, _) = bind(session, path, sql, &schema, params)?;
-    let physical = lower(session, expr, &schema).map_err(|e| planning(path, sql, &e, columns))?;
-    Ok(Compiled { text: sql.to_string(), schema, physical, ty })
+    let physical = to_physical(session, expr, &schema).map_err(|e| planning_error(path, sql, &e, columns))?;
+    Ok(CompiledExpression { text: sql.to_string(), schema, physical, ty })
 }
 
-impl Compiled {
+impl CompiledExpression {
     /// Evaluates the expression over `rows` rows. `arrays` must be in the order of the columns that it was compiled
     /// for.
     pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef, FitError> {
@@ -110,8 +110,8 @@ impl Compiled {
     }
 }
 
-fn schema_of(columns: &[(String, Type)]) -> SchemaRef {
-    Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.arrow(), true)).collect::<Vec<_>>()))
+fn schema_of(columns: &[(String, FeatureType)]) -> SchemaRef {
+    Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.to_arrow(), true)).collect::<Vec<_>>()))
 }
 
 /// Parses `sql`, rejects anything that is not row-wise, and substitutes parameter values. Also returns the names of the
@@ -121,35 +121,35 @@ fn bind(
     path: &str,
     sql: &str,
     schema: &SchemaRef,
-    params: &BTreeMap<String, Param>,
+    params: &BTreeMap<String, JobParam>,
 ) -> Result<(Expr, Vec<String>), JobError> {
-    if sql.len() > LONGEST {
+    if sql.len() > MAX_EXPRESSION_BYTES {
         return Err(JobError::at(path, format!("expression of {} bytes is too long", sql.len())).hint("at most 64 KiB"));
     }
-    operators::check(sql, path)?;
-    let columns: Vec<(String, Type)> =
-        schema.fields().iter().filter_map(|f| Some((f.name().clone(), Type::of(f.data_type())?))).collect();
-    let df_schema = DFSchema::try_from(Arc::clone(schema)).map_err(|e| planning(path, sql, &e, &columns))?;
+    nesting_limit::check(sql, path)?;
+    let columns: Vec<(String, FeatureType)> =
+        schema.fields().iter().filter_map(|f| Some((f.name().clone(), FeatureType::from_arrow(f.data_type())?))).collect();
+    let df_schema = DFSchema::try_from(Arc::clone(schema)).map_err(|e| planning_error(path, sql, &e, &columns))?;
     let parsed = plan_expression(session, sql, &df_schema);
-    let expr = parsed.map_err(|e| planning(path, sql, &e, &columns))?;
-    let mut refused = None;
+    let expr = parsed.map_err(|e| planning_error(path, sql, &e, &columns))?;
+    let mut rejection = None;
     expr.apply(|e| {
-        refused = refused.take().or_else(|| refusal(e));
-        Ok(if refused.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        rejection = rejection.take().or_else(|| unsupported_reason(e));
+        Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })
-    .map_err(|e| planning(path, sql, &e, &columns))?;
-    if let Some((message, hint)) = refused {
+    .map_err(|e| planning_error(path, sql, &e, &columns))?;
+    if let Some((message, hint)) = rejection {
         return Err(JobError::at(path, message).hint(hint));
     }
-    substitute(expr, path, sql, params, &columns)
+    substitute_params(expr, path, sql, params, &columns)
 }
 
-fn substitute(
+fn substitute_params(
     expr: Expr,
     path: &str,
     sql: &str,
-    params: &BTreeMap<String, Param>,
-    columns: &[(String, Type)],
+    params: &BTreeMap<String, JobParam>,
+    columns: &[(String, FeatureType)],
 ) -> Result<(Expr, Vec<String>), JobError> {
     let (mut used, mut unknown) = (Vec::new(), None);
     let bound = expr.transform(|e| {
@@ -164,11 +164,11 @@ fn substitute(
         }
         Ok(Transformed::yes(Expr::Literal(value, None)))
     });
-    let bound = bound.map_err(|e| planning(path, sql, &e, columns))?.data;
+    let bound = bound.map_err(|e| planning_error(path, sql, &e, columns))?.data;
     match unknown {
         None => Ok((bound, used)),
         Some(name) => {
-            let known = listed(params.keys().map(String::as_str));
+            let known = format_name_list(params.keys().map(String::as_str));
             let known = if known.is_empty() { "the job declares none".to_string() } else { format!("known parameters: {known}") };
             Err(JobError::at(path, format!("parameter `${name}` is unknown, or its value is invalid for its type")).hint(known))
         }
@@ -176,7 +176,7 @@ fn substitute(
 }
 
 /// Returns an error message and a hint if `expr` is not deterministic and row-wise.
-fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
+fn unsupported_reason(expr: &Expr) -> Option<(String, &'static str)> {
     let row_wise = "a feature expression sees one row at a time; compute it in `prepare`";
     let clock = "use the parameter $now, which is pinned when the job is accepted, or compute it in `prepare`";
     match expr {
@@ -187,7 +187,7 @@ fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
         }
         Expr::Unnest(_) => Some(("unnest in a feature expression".into(), row_wise)),
         // Each session fixes the current time, but every process has its own session.
-        Expr::ScalarFunction(f) if CLOCK.contains(&f.func.name()) => {
+        Expr::ScalarFunction(f) if CLOCK_FUNCTIONS.contains(&f.func.name()) => {
             Some((format!("`{}()` in a feature expression", f.func.name()), clock))
         }
         Expr::ScalarFunction(f) => match f.func.signature().volatility {
@@ -201,18 +201,18 @@ fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
     }
 }
 
-fn lower(session: &SessionContext, expr: Expr, schema: &SchemaRef) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
+fn to_physical(session: &SessionContext, expr: Expr, schema: &SchemaRef) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
     session.create_physical_expr(expr, &DFSchema::try_from(Arc::clone(schema))?)
 }
 
 /// Converts a DataFusion error to a job error at `path`, without the backtrace.
-fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, Type)]) -> JobError {
+fn planning_error(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, FeatureType)]) -> JobError {
     let names = columns.iter().map(|(n, _)| n.as_str());
     if let DataFusionError::SchemaError(schema, _) = error.find_root()
         && let datafusion::common::SchemaError::FieldNotFound { field, .. } = schema.as_ref()
     {
         let out = JobError::at(path, format!("column `{}` not found in `{sql}`", field.name));
-        return out.of_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(meant(
+        return out.with_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(suggest_name(
             &field.name,
             names,
             "available columns:",
@@ -224,17 +224,17 @@ fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, 
 }
 
 /// Converts a parameter to a scalar. Returns `None` for a date or timestamp that does not parse.
-fn literal(param: &Param) -> Option<ScalarValue> {
+fn literal(param: &JobParam) -> Option<ScalarValue> {
     Some(match param {
-        Param::Bool(v) => ScalarValue::Boolean(Some(*v)),
-        Param::Int(v) => ScalarValue::Int64(Some(*v)),
-        Param::Float(v) => ScalarValue::Float64(Some(*v)),
-        Param::Text(v) => ScalarValue::Utf8(Some(v.clone())),
-        Param::Date(v) => {
+        JobParam::Bool(v) => ScalarValue::Boolean(Some(*v)),
+        JobParam::Int(v) => ScalarValue::Int64(Some(*v)),
+        JobParam::Float(v) => ScalarValue::Float64(Some(*v)),
+        JobParam::Text(v) => ScalarValue::Utf8(Some(v.clone())),
+        JobParam::Date(v) => {
             let date = v.parse::<chrono::NaiveDate>().ok()?;
             ScalarValue::Date32(Some(i32::try_from(date.signed_duration_since(chrono::NaiveDate::default()).num_days()).ok()?))
         }
-        Param::Timestamp(v) => {
+        JobParam::Timestamp(v) => {
             let text = v.trim_end_matches('Z').replace(' ', "T");
             let time = text.parse::<chrono::NaiveDateTime>().ok()?;
             ScalarValue::TimestampNanosecond(Some(time.and_utc().timestamp_nanos_opt()?), Some(UTC.into()))
@@ -245,13 +245,17 @@ fn literal(param: &Param) -> Option<ScalarValue> {
 /// Returns the shared session for static validation. It has the standard configuration and no object stores.
 pub(crate) fn planning_session() -> SessionContext {
     static SESSION: LazyLock<SessionContext> = LazyLock::new(|| {
-        create_session(&Stores::new(StoreOptions::default()).expect("the default store options are valid"), 0)
+        create_session(&StoreRegistry::new(StoreOptions::default()).expect("the default store options are valid"), 0)
     });
     SESSION.clone()
 }
 
 /// Returns the columns that a predicate reads.
-pub(crate) fn mentioned(sql: &str, columns: &[(String, Type)], params: &BTreeMap<String, Param>) -> Vec<String> {
+pub(crate) fn referenced_columns(
+    sql: &str,
+    columns: &[(String, FeatureType)],
+    params: &BTreeMap<String, JobParam>,
+) -> Vec<String> {
     match plan(&planning_session(), "where", sql, columns, params) {
         Ok(planned) => planned.reads,
         // The planning error is reported when the predicate is compiled.

@@ -1,40 +1,41 @@
 //! Feature hashing of `column=value` strings into one sparse column, as scikit-learn's `FeatureHasher`.
 
 use arrow::array::ArrayRef;
-use sheaf_job::features::op::Hashed;
-use sheaf_learn::murmur3::Prefix;
+use sheaf_job::features::op::HashOp;
+use sheaf_learn::murmur3::Murmur3Prefix;
 
-use crate::features::kinds::Type;
-use crate::features::render::each_text;
+use crate::features::canonical_string::for_each_string;
+use crate::features::column_types::FeatureType;
 
 /// Number of rows hashed per block, chosen so that the block's entries stay in the CPU cache across columns.
-const BLOCK: usize = 512;
+const BLOCK_ROWS: usize = 512;
 
 /// Hashes `columns` into a sparse matrix in CSR form.
 ///
 /// Row `i` has the `(bucket, value)` entries `offsets[i]..offsets[i + 1]`, sorted by bucket. Values that cancel out
 /// leave no entry.
-pub(crate) fn apply(step: &Hashed, columns: &[(ArrayRef, Type)], rows: usize) -> (Vec<u32>, Vec<(u32, f32)>) {
+pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: usize) -> (Vec<u32>, Vec<(u32, f32)>) {
     // Scratch space for one entry per column in each row, filled from the front.
-    let room = columns.len();
-    let mut cells = vec![(0, 0.0); rows.min(BLOCK) * room];
-    let prefixes: Vec<Prefix> = step.columns.iter().map(|name| Prefix::new(format!("{name}=").as_bytes())).collect();
+    let stride = columns.len();
+    let mut cells = vec![(0, 0.0); rows.min(BLOCK_ROWS) * stride];
+    let prefixes: Vec<Murmur3Prefix> =
+        step.columns.iter().map(|name| Murmur3Prefix::new(format!("{name}=").as_bytes())).collect();
     let mut offsets = Vec::with_capacity(rows + 1);
     let mut entries = Vec::with_capacity(columns.iter().map(|(array, _)| array.len() - array.null_count()).sum());
     offsets.push(0);
-    for first in (0..rows).step_by(BLOCK) {
-        let mut filled = vec![0_usize; BLOCK.min(rows - first)];
+    for first in (0..rows).step_by(BLOCK_ROWS) {
+        let mut filled = vec![0_usize; BLOCK_ROWS.min(rows - first)];
         for (prefix, (array, ty)) in prefixes.iter().zip(columns) {
             let block = array.slice(first, filled.len());
-            each_text(&block, *ty, |row, text| {
+            for_each_string(&block, *ty, |row, text| {
                 if let Some(text) = text {
-                    cells[row * room + filled[row]] = prefix.slot(text.as_bytes(), step.size);
+                    cells[row * stride + filled[row]] = prefix.bucket(text.as_bytes(), step.size);
                     filled[row] += 1;
                 }
             });
         }
         for (row, filled) in filled.into_iter().enumerate() {
-            append(&mut cells[row * room..row * room + filled], &mut entries);
+            append_row(&mut cells[row * stride..row * stride + filled], &mut entries);
             offsets.push(entries.len() as u32);
         }
     }
@@ -42,7 +43,7 @@ pub(crate) fn apply(step: &Hashed, columns: &[(ArrayRef, Type)], rows: usize) ->
 }
 
 /// Appends one row's entries, sorted by bucket, summing those that share a bucket and dropping zeros.
-pub(super) fn append(cells: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
+pub(super) fn append_row(cells: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
     cells.sort_unstable_by_key(|(slot, _)| *slot);
     for chunk in cells.chunk_by(|a, b| a.0 == b.0) {
         // The values are small integers, so the sum is exact in any order.
@@ -58,23 +59,23 @@ mod tests {
     use std::sync::Arc;
 
     use arrow::array::StringArray;
-    use sheaf_learn::murmur3::feature_slot;
+    use sheaf_learn::murmur3::feature_bucket;
 
     use super::*;
 
     #[test]
-    fn rows_of_all_blocks_have_their_own_entries() {
-        let rows = 2 * BLOCK + 3;
+    fn blocked_hashing_matches_row_by_row_hashing() {
+        let rows = 2 * BLOCK_ROWS + 3;
         let value = |row: usize| (row % 7 != 3).then(|| format!("v{row}"));
         let array: ArrayRef = Arc::new((0..rows).map(value).collect::<StringArray>());
-        let step = Hashed { columns: vec!["a".into(), "long".into()], size: 5, output: "hashed".into() };
-        let (offsets, entries) = apply(&step, &[(Arc::clone(&array), Type::Text), (array, Type::Text)], rows);
+        let step = HashOp { columns: vec!["a".into(), "long".into()], size: 5, output: "hashed".into() };
+        let (offsets, entries) = apply(&step, &[(Arc::clone(&array), FeatureType::Text), (array, FeatureType::Text)], rows);
         assert_eq!(offsets.len(), rows + 1);
         for (row, ends) in offsets.windows(2).enumerate() {
-            let cell = |name: &String| value(row).map(|text| feature_slot(format!("{name}={text}").as_bytes(), step.size));
+            let cell = |name: &String| value(row).map(|text| feature_bucket(format!("{name}={text}").as_bytes(), step.size));
             let mut cells: Vec<(u32, f32)> = step.columns.iter().filter_map(cell).collect();
             let mut expected = Vec::new();
-            append(&mut cells, &mut expected);
+            append_row(&mut cells, &mut expected);
             assert_eq!(expected, &entries[ends[0] as usize..ends[1] as usize]);
         }
     }

@@ -7,29 +7,29 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::{Array, ArrayRef};
-use sheaf_job::features::op::{CROSSED, Numbers, Slots, Table, Unknown};
-use sheaf_learn::hash::Parts;
+use sheaf_job::features::op::{CROSS_FITTING_PURPOSE, CategoryLookupOp, FoldEncoding, OneHotOp, UnknownCategoryPolicy};
+use sheaf_learn::hash::FoldAssignment;
 
-use crate::features::render::each_text;
-use crate::features::run::{Rows, Training};
-use crate::features::{FitError, Type};
+use crate::features::canonical_string::for_each_string;
+use crate::features::run::{BatchRows, TrainingRows};
+use crate::features::{FeatureType, FitError};
 
 /// Marks a row in which no one-hot feature is set.
-const NO_SLOT: u32 = u32::MAX;
+const NO_INDEX: u32 = u32::MAX;
 
 /// Maps categories to one-hot indices.
-pub(crate) struct SlotLookup {
+pub(crate) struct OneHotLookup {
     column: String,
     strict: bool,
     index: HashMap<String, u32>,
     unknown: AtomicU64,
 }
 
-impl SlotLookup {
-    pub(crate) fn new(slots: Slots) -> Self {
+impl OneHotLookup {
+    pub(crate) fn new(slots: OneHotOp) -> Self {
         let mut index: HashMap<String, u32> = slots.names.into_iter().zip(0..).collect();
-        index.extend(slots.dropped.map(|dropped| (dropped, NO_SLOT)));
-        Self { column: slots.column, strict: slots.unknown == Unknown::Error, index, unknown: AtomicU64::new(0) }
+        index.extend(slots.dropped.map(|dropped| (dropped, NO_INDEX)));
+        Self { column: slots.column, strict: slots.unknown == UnknownCategoryPolicy::Error, index, unknown: AtomicU64::new(0) }
     }
 
     pub(crate) fn column(&self) -> &str {
@@ -37,10 +37,12 @@ impl SlotLookup {
     }
 
     /// Returns the one-hot index of every row.
-    pub(crate) fn encode(&self, array: &ArrayRef, ty: Type) -> Result<Vec<u32>, FitError> {
-        let (out, unknown) = look_up(&self.index, array, ty, NO_SLOT, NO_SLOT);
+    pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> Result<Vec<u32>, FitError> {
+        let (out, unknown) = look_up(&self.index, array, ty, NO_INDEX, NO_INDEX);
         match unknown {
-            Some((value, _)) if self.strict => Err(refused(&self.column, &value, "set `unknown: zero` to encode it as all zeros")),
+            Some((value, _)) if self.strict => {
+                Err(unknown_category_error(&self.column, &value, "set `unknown: zero` to encode it as all zeros"))
+            }
             _ => {
                 self.unknown.fetch_add(unknown.map_or(0, |(_, rows)| rows), Ordering::Relaxed);
                 Ok(out)
@@ -49,7 +51,7 @@ impl SlotLookup {
     }
 
     /// Returns the column name and the number of rows with an unknown category so far.
-    pub(crate) fn unknown(&self) -> (&str, u64) {
+    pub(crate) fn unknown_count(&self) -> (&str, u64) {
         (&self.column, self.unknown.load(Ordering::Relaxed))
     }
 }
@@ -61,9 +63,9 @@ pub(crate) struct TableLookup {
     strict: bool,
     /// Index of each category in `numbers`.
     index: HashMap<String, usize>,
-    numbers: Numbers,
+    numbers: FoldEncoding,
     /// For cross-fitting: the fold assignment, and the per-fold tables that training rows use instead of `numbers`.
-    crossed: Option<(Parts, Vec<Numbers>)>,
+    cross_fitted: Option<(FoldAssignment, Vec<FoldEncoding>)>,
 }
 
 /// Sentinel indices for a category that was not seen in training, and for a missing value.
@@ -71,17 +73,17 @@ const UNSEEN: usize = usize::MAX;
 const MISSING: usize = usize::MAX - 1;
 
 impl TableLookup {
-    pub(crate) fn new(table: Table) -> Self {
-        let crossed = table
-            .crossed
-            .map(|crossed| (Parts::new(crossed.seed, CROSSED, crossed.folds.len() as u32, &crossed.cuts), crossed.folds));
+    pub(crate) fn new(table: CategoryLookupOp) -> Self {
+        let crossed = table.crossed.map(|crossed| {
+            (FoldAssignment::new(crossed.seed, CROSS_FITTING_PURPOSE, crossed.folds.len() as u32, &crossed.cuts), crossed.folds)
+        });
         Self {
             output: table.output.unwrap_or_else(|| table.column.clone()),
             column: table.column,
             strict: table.strict,
             index: table.names.into_iter().zip(0..).collect(),
-            numbers: Numbers { of: table.numbers, unseen: table.unseen, missing: table.missing },
-            crossed,
+            numbers: FoldEncoding { of: table.numbers, unseen: table.unseen, missing: table.missing },
+            cross_fitted: crossed,
         }
     }
 
@@ -94,25 +96,25 @@ impl TableLookup {
     }
 
     /// Returns the encoded value of every row.
-    pub(crate) fn encode(&self, array: &ArrayRef, ty: Type, rows: &Rows<'_>) -> Result<Vec<f64>, FitError> {
-        let (places, unknown) = look_up(&self.index, array, ty, UNSEEN, MISSING);
+    pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType, rows: &BatchRows<'_>) -> Result<Vec<f64>, FitError> {
+        let (indices, unknown) = look_up(&self.index, array, ty, UNSEEN, MISSING);
         if let Some((value, _)) = unknown.filter(|_| self.strict) {
-            return Err(refused(&self.column, &value, "set `unknown: missing` to treat it as a missing value"));
+            return Err(unknown_category_error(&self.column, &value, "set `unknown: missing` to treat it as a missing value"));
         }
-        let of = |numbers: &Numbers, place: usize| {
-            let number = match place {
+        let value_at = |numbers: &FoldEncoding, index: usize| {
+            let number = match index {
                 UNSEEN => numbers.unseen,
                 MISSING => numbers.missing,
-                place => numbers.of.get(place).copied(),
+                index => numbers.of.get(index).copied(),
             };
             number.unwrap_or(f64::NAN)
         };
-        let Some((folds, crossed)) = &self.crossed else {
-            return Ok(places.into_iter().map(|place| of(&self.numbers, place)).collect());
+        let Some((folds, crossed)) = &self.cross_fitted else {
+            return Ok(indices.into_iter().map(|index| value_at(&self.numbers, index)).collect());
         };
-        let Training { ids, is } = rows.training;
-        let numbers = |row: usize| if is(row) { &crossed[folds.of(ids[row]) as usize] } else { &self.numbers };
-        Ok(places.into_iter().enumerate().map(|(row, place)| of(numbers(row), place)).collect())
+        let TrainingRows { ids, is_training: is } = rows.training;
+        let numbers = |row: usize| if is(row) { &crossed[folds.fold_of(ids[row]) as usize] } else { &self.numbers };
+        Ok(indices.into_iter().enumerate().map(|(row, index)| value_at(numbers(row), index)).collect())
     }
 }
 
@@ -121,13 +123,13 @@ impl TableLookup {
 fn look_up<T: Copy>(
     index: &HashMap<String, T>,
     array: &ArrayRef,
-    ty: Type,
+    ty: FeatureType,
     unseen: T,
     missing: T,
 ) -> (Vec<T>, Option<(String, u64)>) {
     let mut out = Vec::with_capacity(array.len());
     let mut unknown: Option<(String, u64)> = None;
-    each_text(array, ty, |_, text| {
+    for_each_string(array, ty, |_, text| {
         let Some(text) = text else { return out.push(missing) };
         out.push(index.get(text.as_ref()).copied().unwrap_or_else(|| {
             unknown.get_or_insert_with(|| (Cow::into_owned(text), 0)).1 += 1;
@@ -137,6 +139,6 @@ fn look_up<T: Copy>(
     (out, unknown)
 }
 
-fn refused(column: &str, value: &str, remedy: &str) -> FitError {
+fn unknown_category_error(column: &str, value: &str, remedy: &str) -> FitError {
     FitError::Data(format!("column `{column}` contains the category `{value}`, which was not seen in training; {remedy}"))
 }

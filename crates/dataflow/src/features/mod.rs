@@ -3,16 +3,16 @@
 //! The steps, their fitted state and the operations that they compile to are defined in `sheaf_job::features`. This
 //! module does not read files or train models.
 
+pub(crate) mod canonical_string;
+pub(crate) mod column_types;
 pub(crate) mod date_parts;
 pub(crate) mod distinct;
 pub(crate) mod embed;
 pub(crate) mod expression;
 pub(crate) mod hash;
 pub(crate) mod impute;
-pub(crate) mod kinds;
 pub(crate) mod lookup;
 pub(crate) mod numeric;
-pub(crate) mod render;
 pub(crate) mod run;
 pub(crate) mod sparse_vector;
 pub(crate) mod trace;
@@ -21,11 +21,10 @@ pub(crate) mod words;
 
 use datafusion::common::DataFusionError;
 use sheaf_job::JobError;
-use sheaf_job::features::NotFitted;
+use sheaf_job::features::FeatureFitError;
+use sheaf_storage::error::DataError;
 
-pub use sheaf_job::features::{FittedStep, Op, Type};
-
-use crate::error::DataError;
+pub use sheaf_job::features::{FeatureOp, FeatureType, FittedStep};
 
 /// An error while fitting or applying feature steps. None of these errors is retryable.
 #[derive(Debug, thiserror::Error)]
@@ -62,11 +61,11 @@ pub enum FitError {
     },
 }
 
-impl From<NotFitted> for FitError {
-    fn from(error: NotFitted) -> FitError {
+impl From<FeatureFitError> for FitError {
+    fn from(error: FeatureFitError) -> FitError {
         match error {
-            NotFitted::Data(message) => FitError::Data(message),
-            NotFitted::Result { label, source } => FitError::Result { label, source },
+            FeatureFitError::Data(message) => FitError::Data(message),
+            FeatureFitError::Result { label, source } => FitError::Result { label, source },
         }
     }
 }

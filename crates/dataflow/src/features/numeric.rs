@@ -6,79 +6,79 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int32Array};
-use sheaf_job::features::op::{Affine, Bins, Norm, Power, Product, Project, Quantiles};
+use sheaf_job::features::op::{AffineOp, BinningOp, PowerTransformOp, ProductOp, ProjectionOp, QuantileTransformOp, VectorNorm};
 use sheaf_learn::distributions::normal_quantile;
 
-use crate::features::Type;
-use crate::features::kinds::numbers;
-use crate::features::run::Values;
+use crate::features::FeatureType;
+use crate::features::column_types::to_f64;
+use crate::features::run::ColumnValues;
 
 /// Wraps `values` as a `Float64` column.
-pub(crate) fn floats(values: Vec<f64>) -> Values {
-    Values::Plain(Arc::new(Float64Array::from(values)), Type::Float64)
+pub(crate) fn float_column(values: Vec<f64>) -> ColumnValues {
+    ColumnValues::Plain(Arc::new(Float64Array::from(values)), FeatureType::Float64)
 }
 
 /// Computes `(x - shift) * scale`.
-pub(crate) fn affine(affine: &Affine, (array, ty): &(ArrayRef, Type)) -> Values {
-    floats(numbers(array, *ty).into_iter().map(|x| (x - affine.shift) * affine.scale).collect())
+pub(crate) fn affine(affine: &AffineOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
+    float_column(to_f64(array, *ty).into_iter().map(|x| (x - affine.shift) * affine.scale).collect())
 }
 
 /// Returns the bin index of each value, which is the number of edges at or below it.
-pub(crate) fn bins(bins: &Bins, (array, ty): &(ArrayRef, Type)) -> Values {
+pub(crate) fn discretize(bins: &BinningOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
     let bin = |x: f64| (!x.is_nan()).then(|| bins.edges.partition_point(|edge| *edge <= x) as i32);
-    let made: Int32Array = numbers(array, *ty).into_iter().map(bin).collect();
-    Values::Plain(Arc::new(made), Type::Int(32))
+    let indices: Int32Array = to_f64(array, *ty).into_iter().map(bin).collect();
+    ColumnValues::Plain(Arc::new(indices), FeatureType::Int(32))
 }
 
 /// Computes a polynomial term by multiplying the factors' powers in order.
-pub(crate) fn product(product: &Product, inputs: &[(ArrayRef, Type)], rows: usize) -> Values {
+pub(crate) fn product(product: &ProductOp, inputs: &[(ArrayRef, FeatureType)], rows: usize) -> ColumnValues {
     let mut out = vec![1.0; rows];
     for ((_, exponent), (array, ty)) in product.factors.iter().zip(inputs) {
-        for (out, x) in out.iter_mut().zip(numbers(array, *ty)) {
+        for (out, x) in out.iter_mut().zip(to_f64(array, *ty)) {
             (0..*exponent).for_each(|_| *out *= x);
         }
     }
-    floats(out)
+    float_column(out)
 }
 
 /// Scales each row to unit norm across the input columns.
-pub(crate) fn unit(norm: Norm, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<Values> {
-    let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| numbers(array, *ty)).collect();
+pub(crate) fn normalize(norm: VectorNorm, inputs: &[(ArrayRef, FeatureType)], rows: usize) -> Vec<ColumnValues> {
+    let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| to_f64(array, *ty)).collect();
     let mut lengths = vec![0.0_f64; rows];
     for column in &columns {
         for (length, x) in lengths.iter_mut().zip(column).filter(|(_, x)| !x.is_nan()) {
             match norm {
-                Norm::L1 => *length += x.abs(),
-                Norm::L2 => *length += x * x,
-                Norm::Max => *length = length.max(x.abs()),
+                VectorNorm::L1 => *length += x.abs(),
+                VectorNorm::L2 => *length += x * x,
+                VectorNorm::Max => *length = length.max(x.abs()),
             }
         }
     }
-    if norm == Norm::L2 {
+    if norm == VectorNorm::L2 {
         lengths.iter_mut().for_each(|length| *length = length.sqrt());
     }
     for column in &mut columns {
         column.iter_mut().zip(&lengths).filter(|(_, length)| **length > 0.0).for_each(|(x, length)| *x /= length);
     }
-    columns.into_iter().map(floats).collect()
+    columns.into_iter().map(float_column).collect()
 }
 
 /// Applies a power transform (Box-Cox or Yeo-Johnson). Values outside its domain become missing.
-pub(crate) fn power(power: &Power, (array, ty): &(ArrayRef, Type)) -> Values {
-    floats(numbers(array, *ty).into_iter().map(|x| power.family.apply_relative(x, power.lambda, power.origin)).collect())
+pub(crate) fn power_transform(power: &PowerTransformOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
+    float_column(to_f64(array, *ty).into_iter().map(|x| power.family.apply_relative(x, power.lambda, power.origin)).collect())
 }
 
 /// Probabilities are clipped to this distance from 0 and 1 before the inverse normal CDF, as in scikit-learn.
-const LEAST_SHARE: f64 = 1e-7;
+const PROBABILITY_CLIP: f64 = 1e-7;
 
 /// Applies a quantile transform by interpolating between the fitted quantiles. A value equal to several quantiles maps
 /// to their midpoint.
-pub(crate) fn quantiles(quantiles: &Quantiles, (array, ty): &(ArrayRef, Type)) -> Values {
+pub(crate) fn quantile_transform(quantiles: &QuantileTransformOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
     let edges = &quantiles.edges;
     let last = edges.len().saturating_sub(1);
-    let place = |x: f64| {
+    let transform = |x: f64| {
         let (below, through) = (edges.partition_point(|edge| *edge < x), edges.partition_point(|edge| *edge <= x));
-        let at = if below == 0 {
+        let rank = if below == 0 {
             0.0
         } else if through > last {
             last as f64
@@ -88,16 +88,16 @@ pub(crate) fn quantiles(quantiles: &Quantiles, (array, ty): &(ArrayRef, Type)) -
             let (low, high) = (edges[below - 1], edges[below]);
             (below - 1) as f64 + (x - low) / (high - low)
         };
-        let share = at / last.max(1) as f64;
-        if quantiles.normal { normal_quantile(share.clamp(LEAST_SHARE, 1.0 - LEAST_SHARE)) } else { share }
+        let probability = rank / last.max(1) as f64;
+        if quantiles.normal { normal_quantile(probability.clamp(PROBABILITY_CLIP, 1.0 - PROBABILITY_CLIP)) } else { probability }
     };
-    floats(numbers(array, *ty).into_iter().map(|x| if x.is_nan() { x } else { place(x) }).collect())
+    float_column(to_f64(array, *ty).into_iter().map(|x| if x.is_nan() { x } else { transform(x) }).collect())
 }
 
 /// Centers the columns and multiplies them by a matrix, summing in column order. A missing input makes all outputs of
 /// its row missing.
-pub(crate) fn project(project: &Project, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<Values> {
-    let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| numbers(array, *ty)).collect();
+pub(crate) fn project(project: &ProjectionOp, inputs: &[(ArrayRef, FeatureType)], rows: usize) -> Vec<ColumnValues> {
+    let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| to_f64(array, *ty)).collect();
     for (column, mean) in columns.iter_mut().zip(&project.means) {
         column.iter_mut().for_each(|x| *x -= mean);
     }
@@ -106,7 +106,7 @@ pub(crate) fn project(project: &Project, inputs: &[(ArrayRef, Type)], rows: usiz
         for (column, factor) in columns.iter().zip(factors) {
             out.iter_mut().zip(column).for_each(|(sum, x)| *sum += x * factor);
         }
-        floats(out)
+        float_column(out)
     };
     project.outputs.iter().map(output).collect()
 }
@@ -115,24 +115,24 @@ pub(crate) fn project(project: &Project, inputs: &[(ArrayRef, Type)], rows: usiz
 mod tests {
     use super::*;
 
-    fn column(values: &[f64]) -> (ArrayRef, Type) {
-        (Arc::new(Float64Array::from(values.to_vec())), Type::Float64)
+    fn column(values: &[f64]) -> (ArrayRef, FeatureType) {
+        (Arc::new(Float64Array::from(values.to_vec())), FeatureType::Float64)
     }
 
-    fn read(values: &Values) -> Vec<Option<f64>> {
-        let Values::Plain(array, ty) = values else { return Vec::new() };
-        numbers(array, *ty).into_iter().map(|x| (!x.is_nan()).then_some(x)).collect()
+    fn read(values: &ColumnValues) -> Vec<Option<f64>> {
+        let ColumnValues::Plain(array, ty) = values else { return Vec::new() };
+        to_f64(array, *ty).into_iter().map(|x| (!x.is_nan()).then_some(x)).collect()
     }
 
     #[test]
-    fn a_missing_value_stays_one() {
+    fn missing_values_stay_missing() {
         let (x, y) = (column(&[3.0, f64::NAN, 0.0]), column(&[4.0, 2.0, 0.0]));
-        let edges = Bins { column: "x".into(), edges: vec![0.0, 3.0] };
-        assert_eq!(read(&bins(&edges, &x)), [Some(2.0), None, Some(1.0)]);
+        let edges = BinningOp { column: "x".into(), edges: vec![0.0, 3.0] };
+        assert_eq!(read(&discretize(&edges, &x)), [Some(2.0), None, Some(1.0)]);
         let factors = vec![("x".into(), 2), ("y".into(), 1)];
-        let made = product(&Product { output: "p".into(), factors }, &[x.clone(), y.clone()], 3);
+        let made = product(&ProductOp { output: "p".into(), factors }, &[x.clone(), y.clone()], 3);
         assert_eq!(read(&made), [Some(36.0), None, Some(0.0)]);
-        let both = unit(Norm::L2, &[x, y], 3);
+        let both = normalize(VectorNorm::L2, &[x, y], 3);
         assert_eq!(read(&both[0]), [Some(0.6), None, Some(0.0)]);
         assert_eq!(read(&both[1]), [Some(0.8), Some(1.0), Some(0.0)]);
     }

@@ -3,11 +3,11 @@
 use arrow::array::{ArrayRef, AsArray};
 
 use crate::features::FitError;
-use crate::features::run::Values;
+use crate::features::run::ColumnValues;
 
 /// Parses a string column into sparse rows of `size` features. A null or empty string is the zero vector, and the value
 /// `nan` is a missing value.
-pub(crate) fn parse(column: &str, array: &ArrayRef, size: u32) -> Result<Values, FitError> {
+pub(crate) fn parse(column: &str, array: &ArrayRef, size: u32) -> Result<ColumnValues, FitError> {
     let invalid = |problem: String| FitError::Data(format!("column `{column}`: {problem}"));
     let strings = array.as_string_opt::<i32>().ok_or_else(|| invalid("a sparse vector must be a string".into()))?;
     let (mut offsets, mut entries, mut row) = (vec![0], Vec::new(), Vec::new());
@@ -23,7 +23,7 @@ pub(crate) fn parse(column: &str, array: &ArrayRef, size: u32) -> Result<Values,
         entries.extend(row.iter().copied().filter(|(_, value)| *value != 0.0));
         offsets.push(entries.len() as u32);
     }
-    Ok(Values::Sparse(offsets, entries))
+    Ok(ColumnValues::Sparse(offsets, entries))
 }
 
 fn parse_pair(pair: &str, size: u32) -> Result<(u32, f32), String> {

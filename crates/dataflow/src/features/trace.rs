@@ -5,32 +5,32 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use sheaf_job::features::op::Terms;
-use sheaf_job::features::{FittedStep, Op};
-use sheaf_learn::shard::{Feature, FeatureKind};
+use sheaf_job::features::op::TermIndex;
+use sheaf_job::features::{FeatureOp, FittedStep};
+use sheaf_learn::shard::{EncodedFeature, FeatureKind};
 
 /// Indices, counted over all steps, of the affine operations that are folded into the kernels.
-pub(crate) type Folded = BTreeSet<usize>;
+pub(crate) type FoldedOps = BTreeSet<usize>;
 
 /// A feature's encoding, and the affine operations folded into it.
-pub(crate) struct Traced {
-    pub feature: Feature,
+pub(crate) struct TracedFeature {
+    pub feature: EncodedFeature,
     pub folded: Vec<usize>,
 }
 
 /// The operations of the fitted steps, indexed by the columns that they read or write.
-pub(crate) struct Trail<'a> {
-    ops: Vec<&'a Op>,
+pub(crate) struct FeatureLineage<'a> {
+    ops: Vec<&'a FeatureOp>,
     touching: HashMap<&'a str, Vec<usize>>,
     renames: Vec<usize>,
 }
 
-impl<'a> Trail<'a> {
-    pub(crate) fn of(steps: &'a [FittedStep]) -> Self {
-        let ops: Vec<&Op> = steps.iter().flat_map(|step| &step.ops).collect();
+impl<'a> FeatureLineage<'a> {
+    pub(crate) fn new(steps: &'a [FittedStep]) -> Self {
+        let ops: Vec<&FeatureOp> = steps.iter().flat_map(|step| &step.ops).collect();
         let (mut touching, mut renames) = (HashMap::<&str, Vec<usize>>::new(), Vec::new());
         for (at, op) in ops.iter().enumerate() {
-            if matches!(op, Op::Rename(_)) {
+            if matches!(op, FeatureOp::Rename(_)) {
                 renames.push(at);
                 continue;
             }
@@ -42,38 +42,40 @@ impl<'a> Trail<'a> {
     }
 
     /// Returns the last operation before index `before` that reads or writes `column`, or is a rename.
-    fn last(&self, column: &str, before: usize) -> Option<usize> {
+    fn previous_op(&self, column: &str, before: usize) -> Option<usize> {
         let last = |all: &Vec<usize>| all[..all.partition_point(|at| *at < before)].last().copied();
         last(&self.renames).max(self.touching.get(column).and_then(last))
     }
 
     /// Traces the feature `name` back to the operation that determines its encoding.
-    pub(crate) fn follow(&self, name: &str) -> Traced {
-        let encoded = |kind| Traced { feature: Feature { name: name.to_string(), kind }, folded: Vec::new() };
+    pub(crate) fn trace_feature(&self, name: &str) -> TracedFeature {
+        let encoded = |kind| TracedFeature { feature: EncodedFeature { name: name.to_string(), kind }, folded: Vec::new() };
         let (mut current, mut before) = (name, self.ops.len());
         let (mut shift, mut scale) = (0.0_f64, 1.0_f64);
         let mut folded = Vec::new();
-        while let Some(at) = self.last(current, before) {
+        while let Some(at) = self.previous_op(current, before) {
             before = at;
             match self.ops[at] {
-                Op::Rename(names) => {
+                FeatureOp::Rename(names) => {
                     if let Some((old, _)) = names.iter().find(|(_, new)| new == current) {
                         current = old;
                     }
                 }
-                Op::Slots(slots) => return encoded(FeatureKind::Slots { names: slots.names.clone() }),
-                Op::Hash(hashed) if hashed.output == current => return encoded(FeatureKind::Sparse { width: hashed.size }),
-                Op::SparseVector { size, .. } => return encoded(FeatureKind::Sparse { width: *size }),
-                Op::Words(words) => {
+                FeatureOp::Slots(slots) => return encoded(FeatureKind::Slots { names: slots.names.clone() }),
+                FeatureOp::Hash(hashed) if hashed.output == current => {
+                    return encoded(FeatureKind::Sparse { width: hashed.size });
+                }
+                FeatureOp::SparseVector { size, .. } => return encoded(FeatureKind::Sparse { width: *size }),
+                FeatureOp::Words(words) => {
                     return encoded(match &words.terms {
-                        Terms::Known(terms) => FeatureKind::Words { names: terms.clone() },
-                        Terms::Hashed { size, .. } => FeatureKind::Sparse { width: *size },
+                        TermIndex::Known(terms) => FeatureKind::Words { names: terms.clone() },
+                        TermIndex::Hashed { size, .. } => FeatureKind::Sparse { width: *size },
                     });
                 }
-                Op::Affine(first) => {
+                FeatureOp::Affine(first) => {
                     // Compose the transforms: `(x - s1) * k1` followed by `(y - s2) * k2` is `(x - (s1 + s2 / k1)) *
                     // (k1 * k2)`.
-                    let composed = (compose(first.shift, first.scale, shift), first.scale * scale);
+                    let composed = (compose_shift(first.shift, first.scale, shift), first.scale * scale);
                     if !(composed.0.is_finite() && composed.1.is_finite()) {
                         break;
                     }
@@ -84,36 +86,36 @@ impl<'a> Trail<'a> {
                 _ => break,
             }
         }
-        Traced { feature: Feature { name: name.to_string(), kind: FeatureKind::Numeric { shift, scale } }, folded }
+        TracedFeature { feature: EncodedFeature { name: name.to_string(), kind: FeatureKind::Numeric { shift, scale } }, folded }
     }
 }
 
-fn compose(shift: f64, scale: f64, later: f64) -> f64 {
+fn compose_shift(shift: f64, scale: f64, later: f64) -> f64 {
     if later == 0.0 { shift } else { shift + later / scale }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sheaf_job::features::Type;
-    use sheaf_job::features::op::{Affine, SqlColumn};
+    use sheaf_job::features::FeatureType;
+    use sheaf_job::features::op::{AffineOp, SqlColumn};
 
-    fn step(op: Op) -> FittedStep {
+    fn step(op: FeatureOp) -> FittedStep {
         FittedStep { id: "s".into(), place: "features[0]".into(), ops: vec![op] }
     }
 
     fn affine(column: &str, shift: f64, scale: f64) -> FittedStep {
-        step(Op::Affine(Affine { column: column.into(), shift, scale }))
+        step(FeatureOp::Affine(AffineOp { column: column.into(), shift, scale }))
     }
 
     fn sql(column: &str, reads: &[&str]) -> FittedStep {
         let reads = reads.iter().map(|r| r.to_string()).collect();
         let (expression, params) = (String::new(), Default::default());
-        step(Op::Sql(SqlColumn { column: column.into(), expression, params, reads, data_type: Type::Float64 }))
+        step(FeatureOp::Sql(SqlColumn { column: column.into(), expression, params, reads, data_type: FeatureType::Float64 }))
     }
 
     fn check(steps: &[FittedStep], shift: f64, scale: f64, folded: usize) {
-        let traced = Trail::of(steps).follow("x");
+        let traced = FeatureLineage::new(steps).trace_feature("x");
         assert_eq!(traced.feature.kind, FeatureKind::Numeric { shift, scale });
         assert_eq!(traced.folded.len(), folded);
     }
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_later_stays_applied() {
+    fn affine_step_read_by_a_later_step_is_not_folded() {
         check(&[affine("x", 3.0, 0.5), sql("z", &["x"])], 0.0, 1.0, 0);
         check(&[affine("x", 3.0, 0.5), sql("z", &["x"]), affine("x", 1.0, 2.0)], 1.0, 2.0, 1);
         check(&[affine("x", 3.0, 0.5), sql("x", &["x"])], 0.0, 1.0, 0);
@@ -134,13 +136,13 @@ mod tests {
 
     #[test]
     fn renames_are_followed() {
-        let rename = |old: &str, new: &str| step(Op::Rename(vec![(old.into(), new.into())]));
+        let rename = |old: &str, new: &str| step(FeatureOp::Rename(vec![(old.into(), new.into())]));
         check(&[affine("a", 3.0, 0.5), rename("a", "x")], 3.0, 0.5, 1);
         check(&[affine("x", 3.0, 0.5), rename("a", "b")], 3.0, 0.5, 1);
     }
 
     #[test]
-    fn a_constant_column_keeps_its_zero() {
+    fn constant_column_keeps_zero_scale() {
         check(&[affine("x", 3.0, 0.0), affine("x", 0.0, 0.0)], 3.0, 0.0, 2);
         check(&[affine("x", 3.0, 0.0), affine("x", 1.0, 2.0)], 1.0, 2.0, 1);
     }

@@ -2,19 +2,18 @@
 
 use datafusion::common::DataFusionError;
 use sheaf_job::JobError;
-
-use crate::error::DataError;
-use crate::sql;
-use crate::sql::JOB_PATH;
+use sheaf_sql::sql;
+use sheaf_sql::sql::JOB_PATH;
+use sheaf_storage::error::DataError;
 
 /// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
 /// recognized by this prefix.
-pub const CHANGED: &str = "input changed: ";
+pub const INPUT_CHANGED_PREFIX: &str = "input changed: ";
 
 /// Converts an error from planning or running a query to a [`DataError`].
 pub fn failure(error: &DataFusionError) -> DataError {
     let text = error.strip_backtrace();
-    if let Some((_, file)) = text.split_once(CHANGED) {
+    if let Some((_, file)) = text.split_once(INPUT_CHANGED_PREFIX) {
         return DataError::InputChanged { file: file.lines().next().unwrap_or(file).to_owned() };
     }
     let root = error.find_root();
@@ -44,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_sorted_by_what_helps() {
+    fn errors_are_classified_by_cause() {
         let changed = DataFusionError::Execution("Failed to fetch: input changed: /a b.parquet\nmore".into());
         assert!(matches!(failure(&changed), DataError::InputChanged { file } if file == "/a b.parquet"));
         let job = DataFusionError::External(Box::new(JobError::at("tables.t", "bad").hint("help")));
@@ -52,6 +51,6 @@ mod tests {
         assert_eq!(failure(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");
         let full = failure(&DataFusionError::ResourcesExhausted("no room".into()));
         assert!(full.to_string().contains("needs more memory than the limit allows: "), "{full}");
-        assert!(!failure(&DataFusionError::Execution("Divide by zero".into())).is_job());
+        assert!(!failure(&DataFusionError::Execution("Divide by zero".into())).is_job_error());
     }
 }

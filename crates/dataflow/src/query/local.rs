@@ -13,17 +13,18 @@ use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::SessionContext;
 use futures::{StreamExt, TryStreamExt};
+use sheaf_formats::batches;
 use sheaf_job::{Job, JobError};
+use sheaf_sql::physical::substitute_operators;
+use sheaf_sql::rowwise;
+use sheaf_sql::session::create_session;
+use sheaf_sql::sql;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 
-use super::asked::Asked;
-use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, Rows, RunQueries, failure};
-use crate::error::DataError;
-use crate::physical::quick;
-use crate::session::create_session;
-use crate::sql;
-use crate::stores::Stores;
-use crate::{batches, rowwise};
+use super::planned_query::AdhocQueryPlan;
+use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries, failure};
 
 /// Options for local query execution.
 #[derive(Debug, Clone, Copy)]
@@ -45,15 +46,15 @@ impl Default for LocalOptions {
 
 /// Runs queries in this process.
 #[derive(Debug, Clone)]
-pub struct Local {
-    stores: Stores,
+pub struct LocalQueryRunner {
+    stores: StoreRegistry,
     partitions: NonZeroUsize,
     pool: Option<Arc<FairSpillPool>>,
 }
 
-impl Local {
+impl LocalQueryRunner {
     /// Creates a runner that can read the locations that `stores` allows.
-    pub fn new(stores: Stores, options: LocalOptions) -> Self {
+    pub fn new(stores: StoreRegistry, options: LocalOptions) -> Self {
         let pool = options.memory_bytes.map(|bytes| Arc::new(FairSpillPool::new(bytes)));
         Self { stores, partitions: options.partitions, pool }
     }
@@ -74,10 +75,10 @@ impl Local {
         Ok(SessionContext::new_with_state(builder.build()))
     }
 
-    async fn plan(&self, request: &QueryRequest, path: &str) -> Result<(SessionContext, Asked), DataError> {
+    async fn plan(&self, request: &QueryRequest, path: &str) -> Result<(SessionContext, AdhocQueryPlan), DataError> {
         let session = self.session(request.now_ns, request.partitions)?;
-        let asked = Asked::plan(&session, &self.stores, request, path).await?;
-        Ok((session, asked))
+        let planned = AdhocQueryPlan::plan(&session, &self.stores, request, path).await?;
+        Ok((session, planned))
     }
 
     async fn start(
@@ -86,12 +87,13 @@ impl Local {
         path: &str,
         progress: watch::Sender<QueryProgress>,
     ) -> Result<QueryRows, DataError> {
-        let (session, asked) = self.plan(request, path).await?;
-        let physical = asked.physical(&session.state()).await?;
+        let (session, planned) = self.plan(request, path).await?;
+        let physical = planned.physical(&session.state()).await?;
         let tasks = u32::try_from(physical.properties().output_partitioning().partition_count()).unwrap_or(u32::MAX);
         progress.send_replace(QueryProgress { stages: 1, stages_done: 0, tasks, tasks_done: 0 });
         let schema = physical.schema();
-        let rows = quick(physical).and_then(|plan| execute_stream(plan, session.task_ctx())).map_err(|e| failure(&e))?;
+        let rows =
+            substitute_operators(physical).and_then(|plan| execute_stream(plan, session.task_ctx())).map_err(|e| failure(&e))?;
         // Decoders can panic on malformed files. Report that as an input error.
         let rows = AssertUnwindSafe(rows.map_err(|e| failure(&e))).catch_unwind().map(|row| match row {
             Ok(row) => row,
@@ -101,8 +103,8 @@ impl Local {
             progress.send_replace(QueryProgress { stages: 1, stages_done: 1, tasks, tasks_done: tasks });
             None
         });
-        let rows: Rows = Box::pin(rows.map(Some).chain(done).filter_map(futures::future::ready));
-        Ok(QueryRows { schema, rows, warnings: asked.warnings(request) })
+        let rows: RowStream = Box::pin(rows.map(Some).chain(done).filter_map(futures::future::ready));
+        Ok(QueryRows { schema, rows, warnings: planned.warnings(request) })
     }
 
     /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
@@ -111,27 +113,27 @@ impl Local {
         let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match &job.prepare {
             Some(text) => ("prepare".to_owned(), text.clone()),
-            None => (format!("tables.{}", last.name), sql::whole_table(&last.name)),
+            None => (format!("tables.{}", last.name), sql::select_all_sql(&last.name)),
         };
         let (tables, params) = (job.tables.clone(), job.params.clone());
         let request = QueryRequest { sql, tables, params, now_ns, stop_after: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
-        let found = self.start(&request, &path, progress).await?;
-        let schema = batches::prepared_schema(&found.schema, &path)?;
+        let result = self.start(&request, &path, progress).await?;
+        let schema = batches::prepared_schema(&result.schema, &path)?;
         let to = Arc::clone(&schema);
-        let rows = found.rows.map(move |batch| rowwise::as_prepared(&batch?, &to).map_err(|e| failure(&e)));
-        Ok(QueryRows { schema, rows: Box::pin(rows), warnings: found.warnings })
+        let rows = result.rows.map(move |batch| rowwise::cast_to_prepared(&batch?, &to).map_err(|e| failure(&e)));
+        Ok(QueryRows { schema, rows: Box::pin(rows), warnings: result.warnings })
     }
 }
 
 #[async_trait]
-impl RunQueries for Local {
+impl RunQueries for LocalQueryRunner {
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
         self.start(&request, JOB_PATH, progress).await
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
-        let (session, asked) = self.plan(&request, JOB_PATH).await?;
-        asked.explain(&session.state()).await
+        let (session, planned) = self.plan(&request, JOB_PATH).await?;
+        planned.explain(&session.state()).await
     }
 }

@@ -8,34 +8,34 @@ use arrow::datatypes::Schema;
 use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::writer::StreamEncoder;
+use sheaf_storage::error::DataError;
 
 use super::QueryRows;
-use crate::error::DataError;
 
 /// Target size of a chunk in bytes. A single row that is larger produces a larger chunk.
-pub const PIECE_BYTES: usize = 4 << 20;
+pub const CHUNK_BYTES: usize = 4 << 20;
 
 /// Encodes result batches as chunks.
-pub struct Encoder(StreamEncoder);
+pub struct QueryResultEncoder(StreamEncoder);
 
-impl Encoder {
+impl QueryResultEncoder {
     /// Creates an encoder for the schema of `result`.
-    pub fn new(answer: &QueryRows) -> Result<Self, DataError> {
-        Self::of(&answer.schema)
+    pub fn new(result: &QueryRows) -> Result<Self, DataError> {
+        Self::for_schema(&result.schema)
     }
 
-    fn of(schema: &Schema) -> Result<Self, DataError> {
-        Ok(Self(StreamEncoder::try_new(schema).map_err(encoding)?))
+    fn for_schema(schema: &Schema) -> Result<Self, DataError> {
+        Ok(Self(StreamEncoder::try_new(schema).map_err(encoding_error)?))
     }
 
     /// Encodes one batch from [`split_batch`] as the next chunk.
     pub fn encode(&mut self, rows: &RecordBatch) -> Result<Vec<u8>, DataError> {
-        self.0.encode(rows).map(|buffers| concat(&buffers)).map_err(encoding)
+        self.0.encode(rows).map(|buffers| concat(&buffers)).map_err(encoding_error)
     }
 
     /// Returns the final chunk. For an empty result it is the only chunk, and contains the schema.
     pub fn finish(self) -> Result<Vec<u8>, DataError> {
-        self.0.finish().map(|buffers| concat(&buffers)).map_err(encoding)
+        self.0.finish().map(|buffers| concat(&buffers)).map_err(encoding_error)
     }
 }
 
@@ -45,33 +45,33 @@ fn concat(buffers: &[Buffer]) -> Vec<u8> {
     bytes
 }
 
-fn encoding(error: ArrowError) -> DataError {
+fn encoding_error(error: ArrowError) -> DataError {
     DataError::input("query", format!("the rows cannot be sent: {error}"))
 }
 
 /// Splits a batch into slices of about [`CHUNK_BYTES`].
-pub fn slices(rows: &RecordBatch) -> Vec<RecordBatch> {
+pub fn split_batch(rows: &RecordBatch) -> Vec<RecordBatch> {
     let count = rows.num_rows();
     // Assume that a column is large if its size cannot be determined.
-    let size = |column: &dyn Array| column.to_data().get_slice_memory_size().unwrap_or(PIECE_BYTES);
+    let size = |column: &dyn Array| column.to_data().get_slice_memory_size().unwrap_or(CHUNK_BYTES);
     let bytes: usize = rows.columns().iter().map(|column| size(column.as_ref())).sum();
-    let step = (count / bytes.div_ceil(PIECE_BYTES).max(1)).max(1);
+    let step = (count / bytes.div_ceil(CHUNK_BYTES).max(1)).max(1);
     (0..count).step_by(step).map(|start| rows.slice(start, step.min(count - start))).collect()
 }
 
 /// Decodes chunks into result batches.
 #[derive(Debug, Default)]
-pub struct Decoder(StreamDecoder);
+pub struct QueryResultDecoder(StreamDecoder);
 
-impl Decoder {
+impl QueryResultDecoder {
     /// Decodes the next chunk.
-    pub fn decode(&mut self, piece: Vec<u8>) -> Result<Vec<RecordBatch>, DataError> {
-        let mut buffer = Buffer::from(piece);
-        let mut found = Vec::new();
+    pub fn decode(&mut self, chunk: Vec<u8>) -> Result<Vec<RecordBatch>, DataError> {
+        let mut buffer = Buffer::from(chunk);
+        let mut batches = Vec::new();
         while !buffer.is_empty() {
-            found.extend(self.0.decode(&mut buffer).map_err(|e| DataError::internal("rows of the query", e))?);
+            batches.extend(self.0.decode(&mut buffer).map_err(|e| DataError::internal("rows of the query", e))?);
         }
-        Ok(found)
+        Ok(batches)
     }
 
     /// Returns the schema, which is known once the first chunk has been decoded.
@@ -102,13 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_back_from_pieces_that_fit_a_message() {
-        let (mut encoder, mut decoder) = (Encoder::of(&batch(0, 1).schema()).unwrap(), Decoder::default());
+    fn batches_round_trip_through_bounded_chunks() {
+        let (mut encoder, mut decoder) =
+            (QueryResultEncoder::for_schema(&batch(0, 1).schema()).unwrap(), QueryResultDecoder::default());
         let (sent, mut found, mut pieces) = ([batch(0, 20_000), batch(20_001, 3)], Vec::new(), 0);
         for batch in &sent {
-            for slice in slices(batch) {
+            for slice in split_batch(batch) {
                 let piece = encoder.encode(&slice).unwrap();
-                assert!(piece.len() < 2 * PIECE_BYTES, "{}", piece.len());
+                assert!(piece.len() < 2 * CHUNK_BYTES, "{}", piece.len());
                 found.extend(decoder.decode(piece).unwrap());
                 pieces += 1;
             }
@@ -120,12 +121,12 @@ mod tests {
     }
 
     #[test]
-    fn no_rows_still_have_columns() {
+    fn empty_result_has_a_schema() {
         let schema = batch(0, 1).schema();
-        let mut decoder = Decoder::default();
-        assert!(decoder.decode(Encoder::of(&schema).unwrap().finish().unwrap()).unwrap().is_empty());
+        let mut decoder = QueryResultDecoder::default();
+        assert!(decoder.decode(QueryResultEncoder::for_schema(&schema).unwrap().finish().unwrap()).unwrap().is_empty());
         assert_eq!(decoder.schema().unwrap(), schema);
-        assert!(Decoder::default().decode(b"\xff\xff\xff\xff\x08\0\0\0garbage!".to_vec()).is_err());
-        assert!(slices(&batch(0, 1).slice(0, 0)).is_empty());
+        assert!(QueryResultDecoder::default().decode(b"\xff\xff\xff\xff\x08\0\0\0garbage!".to_vec()).is_err());
+        assert!(split_batch(&batch(0, 1).slice(0, 0)).is_empty());
     }
 }

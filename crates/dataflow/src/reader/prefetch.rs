@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use sheaf_formats::source::LoadUnit;
+use sheaf_storage::error::DataError;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::error::DataError;
-use crate::load::{Batches, DecodeJob, Loader, Program};
-use crate::source::Unit;
+use crate::loader::{CompiledPrepare, DecodeJob, DecodedBatches, UnitLoader};
 
 /// The maximum number of row groups or footers that one reader fetches ahead.
 pub(crate) const PREFETCH_UNITS: usize = 16;
@@ -27,8 +27,8 @@ struct PendingFetch {
 
 /// The load units of a range of rows, in order. Dropping it cancels the pending fetches.
 pub(crate) struct UnitQueue {
-    loader: Arc<Loader>,
-    program: Arc<Program>,
+    loader: Arc<UnitLoader>,
+    query: Arc<CompiledPrepare>,
     /// The global numbers of the rows that have not been requested yet.
     rows: Range<u64>,
     /// The index of the next unit, and the global number of its first row.
@@ -39,12 +39,12 @@ pub(crate) struct UnitQueue {
 
 impl UnitQueue {
     /// Creates the queue. Nothing is fetched yet.
-    pub(crate) fn new(loader: Arc<Loader>, program: Arc<Program>, rows: Range<u64>) -> Self {
-        Self { loader, program, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
+    pub(crate) fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, rows: Range<u64>) -> Self {
+        Self { loader, query, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
     }
 
     /// Starts to decode the next unit. Returns `None` after the last one.
-    pub(crate) async fn next(&mut self) -> Result<Option<Batches>, DataError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<DecodedBatches>, DataError> {
         let job = match self.pending.pop_front() {
             Some(PendingFetch { task, .. }) => {
                 self.prefetch();
@@ -54,29 +54,29 @@ impl UnitQueue {
                 let Some((unit, wanted)) = self.peek() else { return Ok(None) };
                 self.rows.start += wanted.end - wanted.start;
                 self.prefetch();
-                self.loader.fetch(&self.program, unit, wanted).await?
+                self.loader.fetch(&self.query, unit, wanted).await?
             }
         };
-        Ok(Some(Batches::spawn(job)))
+        Ok(Some(DecodedBatches::spawn(job)))
     }
 
     /// Starts fetches until a limit is reached.
     fn prefetch(&mut self) {
         while self.pending.len() < PREFETCH_UNITS {
             let Some((unit, wanted)) = self.peek() else { return };
-            let Some(bytes) = self.loader.estimate_remote_bytes(&self.program, &unit) else { return };
+            let Some(bytes) = self.loader.estimate_remote_bytes(&self.query, &unit) else { return };
             if bytes.saturating_add(self.pending.iter().map(|fetch| fetch.bytes).sum()) > PREFETCH_BYTES {
                 return;
             }
             self.rows.start += wanted.end - wanted.start;
-            let (loader, program) = (Arc::clone(&self.loader), Arc::clone(&self.program));
-            let task = tokio::spawn(async move { loader.fetch(&program, unit, wanted).await });
+            let (loader, query) = (Arc::clone(&self.loader), Arc::clone(&self.query));
+            let task = tokio::spawn(async move { loader.fetch(&query, unit, wanted).await });
             self.pending.push_back(PendingFetch { task: AbortOnDropHandle::new(task), bytes });
         }
     }
 
     /// Returns the first unit that has not been requested, and the wanted rows within it.
-    fn peek(&mut self) -> Option<(Unit, Range<u64>)> {
+    fn peek(&mut self) -> Option<(LoadUnit, Range<u64>)> {
         while !self.rows.is_empty() {
             let unit = *self.loader.dataset.units.get(self.unit)?;
             let end = self.unit_start + unit.rows;

@@ -6,15 +6,15 @@ use std::collections::{HashMap, HashSet};
 
 use arrow::datatypes::Schema;
 
-use crate::features::Op;
-use crate::fitted_pipeline::Pipeline;
+use crate::features::FeatureOp;
+use crate::fitted_pipeline::FeaturePipeline;
 
 /// The id of the one feature step of an imported model.
 pub const IMPORT_STEP: &str = "import";
 
 /// Makes an imported pipeline read the columns of `rows` that have spaces where its inputs have underscores. An input
 /// is left unchanged if it exists in `rows` or if several columns match it.
-pub fn match_imported_names(pipeline: &mut Pipeline, rows: &Schema) {
+pub fn match_imported_names(pipeline: &mut FeaturePipeline, rows: &Schema) {
     let [step] = pipeline.steps.as_mut_slice() else { return };
     if step.id != IMPORT_STEP || step.place != IMPORT_STEP {
         return;
@@ -33,6 +33,6 @@ pub fn match_imported_names(pipeline: &mut Pipeline, rows: &Schema) {
         }
     }
     if !renames.is_empty() {
-        step.ops.insert(0, Op::Rename(renames));
+        step.ops.insert(0, FeatureOp::Rename(renames));
     }
 }

@@ -1,19 +1,19 @@
 //! Scoring input: describes the rows that a model scores to the planner ([`ScoringInput`]).
 
+use sheaf_formats::convert::default_parse_options;
 use sheaf_job::{CsvOptions, Job, LabelUse, ScoringInput, TrainingTable};
+use sheaf_sql::sql::select_all_sql;
 
-use crate::convert::default_spelling;
-use crate::fitted_pipeline::Pipeline;
-use crate::reading::{TableReading, TextReading};
-use crate::sql::whole_table;
+use crate::fitted_pipeline::FeaturePipeline;
+use crate::read_options::{ResolvedCsvOptions, TableReadOptions};
 
 /// Marks a job as one that prepares rows for a model. `read` tells how training read the tables, and `features` holds
 /// the name and type name of each prepared column that the model depends on.
-pub fn set_input(job: &mut Job, read: &[TableReading], features: &[(String, String)], labels: LabelUse) {
-    let trained = |table: &TableReading| TrainingTable {
+pub fn set_input(job: &mut Job, read: &[TableReadOptions], features: &[(String, String)], labels: LabelUse) {
+    let trained = |table: &TableReadOptions| TrainingTable {
         name: table.name.clone(),
         columns: table.columns.iter().map(|column| (column.name.clone(), column.kind.clone())).collect(),
-        text: training_spelling(std::slice::from_ref(table)),
+        text: training_parse_options(std::slice::from_ref(table)),
     };
     let mut tables: Vec<TrainingTable> = read.iter().map(trained).collect();
 
@@ -25,25 +25,29 @@ pub fn set_input(job: &mut Job, read: &[TableReading], features: &[(String, Stri
         if direct.contains(&Some(&table.name)) && table.sql.is_none() && table.types.is_empty() {
             table.types = features.iter().cloned().collect();
             tables.retain(|known| known.name != table.name);
-            tables.push(TrainingTable { name: table.name.clone(), columns: features.to_vec(), text: training_spelling(read) });
+            tables.push(TrainingTable {
+                name: table.name.clone(),
+                columns: features.to_vec(),
+                text: training_parse_options(read),
+            });
         }
     }
-    let query = job.prepare.clone().unwrap_or_else(|| whole_table(&last));
+    let query = job.prepare.clone().unwrap_or_else(|| select_all_sql(&last));
     let features = features.iter().map(|(name, _)| name.clone()).collect();
     job.scoring = Some(Box::new(ScoringInput { query, features, keep: Vec::new(), tables, labels }));
 }
 
 /// Returns the name and type name of each prepared column that a fitted pipeline reads, including its offset.
-pub fn pipeline_features(pipeline: &Pipeline) -> Vec<(String, String)> {
+pub fn pipeline_features(pipeline: &FeaturePipeline) -> Vec<(String, String)> {
     let offset = pipeline.offset.iter().filter(|offset| pipeline.inputs.iter().all(|(name, _)| name != *offset));
     pipeline.inputs.iter().cloned().chain(offset.map(|name| (name.clone(), "float64".to_owned()))).collect()
 }
 
 /// Returns the parsing options of the CSV table that a model was trained on, if there was exactly one table, and
 /// otherwise the defaults.
-pub fn training_spelling(read: &[TableReading]) -> CsvOptions {
+pub fn training_parse_options(read: &[TableReadOptions]) -> CsvOptions {
     match read {
-        [table] => table.csv.as_ref().map_or_else(default_spelling, TextReading::of_values),
-        _ => default_spelling(),
+        [table] => table.csv.as_ref().map_or_else(default_parse_options, ResolvedCsvOptions::value_options),
+        _ => default_parse_options(),
     }
 }

@@ -10,12 +10,12 @@ use arrow::datatypes::{DataType, Field, Schema};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use sheaf_formats::{encoding, rowid};
 use sheaf_learn::hash::{self, ValueHasher};
+use sheaf_storage::error::DataError;
 
-use super::{Placing, SortedRows, failed, hashes};
-use crate::error::DataError;
-use crate::queries;
-use crate::{encoding, rowid};
+use super::{RowOrdering, SortedRows, content_hashes, sink_error};
+use crate::ranking_groups;
 
 /// The number of rows in a row group, before it is rounded up to a multiple of the shard size.
 const GROUP_ROWS: usize = 65_536;
@@ -26,12 +26,12 @@ const MAX_FILE_GROUPS: usize = 4096;
 #[derive(Debug, Clone)]
 pub struct BucketLayout {
     /// The columns that order the rows.
-    pub by: Placing,
+    pub ordering: RowOrdering,
     /// The number of rows in a shard.
     pub shard_rows: usize,
     /// Set if the rows are a complete small dataset, to the number of hash bits that would select its buckets. The file is then
     /// not compressed, and has the row groups that those buckets would have.
-    pub whole: Option<u32>,
+    pub single_file_bucket_bits: Option<u32>,
     /// The size in bytes from which a file is closed at the end of the current row group.
     pub file_bytes: usize,
 }
@@ -96,7 +96,7 @@ impl BucketEncoder {
 
     /// Encodes the next rows and returns the files that they complete. The last rows of the bucket complete the last file.
     pub fn push(&mut self, rows: SortedRows) -> Result<Vec<EncodedFile>, DataError> {
-        self.remaining = self.remaining.checked_sub(rows.num_rows()).ok_or_else(|| failed("a bucket has too many rows"))?;
+        self.remaining = self.remaining.checked_sub(rows.num_rows()).ok_or_else(|| sink_error("a bucket has too many rows"))?;
         let rows = self.complete_queries(rows)?;
         let mut files = Vec::new();
         if rows.num_rows() == 0 {
@@ -107,14 +107,14 @@ impl BucketEncoder {
         for end in self.group_ends(&rows) {
             let file_bytes = self.layout.file_bytes;
             let writer = self.writer(&batch)?;
-            writer.write(&batch.slice(start, end - start)).map_err(failed)?;
-            writer.flush().map_err(failed)?;
+            writer.write(&batch.slice(start, end - start)).map_err(sink_error)?;
+            writer.flush().map_err(sink_error)?;
             if writer.bytes_written() >= file_bytes || writer.flushed_row_groups().len() >= MAX_FILE_GROUPS {
                 files.extend(self.close_file()?);
             }
             start = end;
         }
-        self.writer(&batch)?.write(&batch.slice(start, batch.num_rows() - start)).map_err(failed)?;
+        self.writer(&batch)?.write(&batch.slice(start, batch.num_rows() - start)).map_err(sink_error)?;
         if self.remaining == 0 {
             files.extend(self.close_file()?);
         }
@@ -125,13 +125,13 @@ impl BucketEncoder {
     pub fn finish(self) -> Result<u128, DataError> {
         match self.remaining {
             0 => Ok(self.digest),
-            missing => Err(failed(format!("{missing} rows of a bucket are missing"))),
+            missing => Err(sink_error(format!("{missing} rows of a bucket are missing"))),
         }
     }
 
     /// Returns the rows of all ranking queries that are complete, and holds back the last one if more rows will follow.
     fn complete_queries(&mut self, rows: SortedRows) -> Result<SortedRows, DataError> {
-        let Some(query) = &self.layout.by.query else { return Ok(rows) };
+        let Some(query) = &self.layout.ordering.query else { return Ok(rows) };
         let rows = match self.open_query.take() {
             Some(open) => open.concat(&rows)?,
             None => rows,
@@ -139,9 +139,9 @@ impl BucketEncoder {
         let last_query = rows.buckets.chunk_by(|a, b| a == b).next_back().map_or(0, <[u128]>::len);
         let held = if self.remaining == 0 { 0 } else { last_query };
         let complete = rows.slice(0, rows.num_rows() - held);
-        queries::check_rows(&complete.batch, query, &complete.buckets, self.dropped_rows)?;
+        ranking_groups::check_rows(&complete.batch, query, &complete.buckets, self.dropped_rows)?;
         // The error for a query that is too long needs only one of its rows, and their number.
-        let retained = if held > queries::MOST_ROWS { 1 } else { held };
+        let retained = if held > ranking_groups::MAX_GROUP_ROWS { 1 } else { held };
         self.dropped_rows += held - retained;
         self.open_query = Some(rows.slice(complete.num_rows(), retained));
         Ok(complete)
@@ -150,25 +150,25 @@ impl BucketEncoder {
     /// Appends the column of row ids, and adds the rows to the digest.
     fn with_row_ids(&mut self, rows: &SortedRows) -> Result<RecordBatch, DataError> {
         let sum = |digest: u128, values: &[u128]| values.iter().fold(digest, |sum, value| sum.wrapping_add(*value));
-        let ids = if self.layout.by.key.is_empty() {
+        let ids = if self.layout.ordering.key.is_empty() {
             // Identical rows are numbered, so that each has its own id.
             let mut ids = Vec::with_capacity(rows.num_rows());
-            for &place in rows.places.iter() {
-                let occurrence = self.last_row.filter(|(last, _)| *last == place).map_or(0, |(_, before)| before + 1);
-                self.last_row = Some((place, occurrence));
-                ids.push(hash::content_row_id(place, occurrence));
+            for &sort_hash in rows.sort_hashes.iter() {
+                let occurrence = self.last_row.filter(|(last, _)| *last == sort_hash).map_or(0, |(_, before)| before + 1);
+                self.last_row = Some((sort_hash, occurrence));
+                ids.push(hash::content_row_id(sort_hash, occurrence));
             }
             self.digest = sum(self.digest, &ids);
-            rowid::store(&ids)
+            rowid::to_array(&ids)
         } else {
-            self.digest = sum(self.digest, &hashes(&rows.batch)?);
-            rowid::store(&rows.places)
+            self.digest = sum(self.digest, &content_hashes(&rows.batch)?);
+            rowid::to_array(&rows.sort_hashes)
         };
         let mut fields: Vec<Field> = rows.batch.schema().fields().iter().map(|field| field.as_ref().clone()).collect();
         fields.push(Field::new(rowid::ROW_ID, DataType::FixedSizeBinary(16), false));
         let mut columns = rows.batch.columns().to_vec();
-        columns.push(ids.map_err(failed)?);
-        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(failed)
+        columns.push(ids.map_err(sink_error)?);
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(sink_error)
     }
 
     /// Returns the positions in `rows` at which a row group ends. At least one row follows each of them.
@@ -176,7 +176,7 @@ impl BucketEncoder {
     /// A row group holds a fixed number of shards. With ranking queries it is one shard: as many whole queries as fit, or a
     /// single longer one.
     fn group_ends(&mut self, rows: &SortedRows) -> Vec<usize> {
-        let (has_queries, bits) = (self.layout.by.query.is_some(), self.layout.whole.unwrap_or(0));
+        let (has_queries, bits) = (self.layout.ordering.query.is_some(), self.layout.single_file_bucket_bits.unwrap_or(0));
         let limit = self.group_limit();
         let bucket = |hash: u128| hash.checked_shr(u128::BITS - bits).unwrap_or(0);
         let (mut ends, mut position) = (Vec::new(), 0);
@@ -194,7 +194,7 @@ impl BucketEncoder {
 
     fn group_limit(&self) -> usize {
         let shard_rows = self.layout.shard_rows;
-        if self.layout.by.query.is_some() { shard_rows } else { GROUP_ROWS.next_multiple_of(shard_rows) }
+        if self.layout.ordering.query.is_some() { shard_rows } else { GROUP_ROWS.next_multiple_of(shard_rows) }
     }
 
     /// Returns the writer of the open file. The first rows of the bucket decide how the columns are encoded.
@@ -204,30 +204,30 @@ impl BucketEncoder {
             None => {
                 let properties = self.properties.take().unwrap_or_else(|| self.choose_properties(batch));
                 self.properties = Some(properties.clone());
-                ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).map_err(failed)?
+                ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).map_err(sink_error)?
             }
         };
         Ok(self.writer.insert(writer))
     }
 
     fn choose_properties(&self, batch: &RecordBatch) -> WriterProperties {
-        let builder = match self.layout.whole {
-            Some(_) => encoding::light(batch.schema_ref()),
-            None => encoding::properties(batch, self.group_limit().min(batch.num_rows() + self.remaining)),
+        let builder = match self.layout.single_file_bucket_bits {
+            Some(_) => encoding::fast_writer_properties(batch.schema_ref()),
+            None => encoding::writer_properties(batch, self.group_limit().min(batch.num_rows() + self.remaining)),
         };
         // Rows are ordered by their hash, so statistics would let a reader skip nothing. Hashes do not compress.
         builder
             .set_statistics_enabled(EnabledStatistics::None)
             .set_column_compression(rowid::ROW_ID.into(), Compression::UNCOMPRESSED)
-            .set_max_row_group_row_count(Some(self.group_limit().max(queries::MOST_ROWS)))
+            .set_max_row_group_row_count(Some(self.group_limit().max(ranking_groups::MAX_GROUP_ROWS)))
             .build()
     }
 
     fn close_file(&mut self) -> Result<Option<EncodedFile>, DataError> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        writer.flush().map_err(failed)?;
+        writer.flush().map_err(sink_error)?;
         let groups = writer.flushed_row_groups().iter().map(|group| group.num_rows() as u64).collect();
-        Ok(Some(EncodedFile { bytes: writer.into_inner().map_err(failed)?, groups }))
+        Ok(Some(EncodedFile { bytes: writer.into_inner().map_err(sink_error)?, groups }))
     }
 }
 
@@ -254,8 +254,8 @@ mod tests {
     }
 
     fn layout(key: Option<&str>, query: Option<&str>, shard_rows: usize) -> BucketLayout {
-        let by = Placing { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
-        BucketLayout { by, shard_rows, whole: None, file_bytes: usize::MAX }
+        let by = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+        BucketLayout { ordering: by, shard_rows, single_file_bucket_bits: None, file_bytes: usize::MAX }
     }
 
     fn layouts() -> [BucketLayout; 4] {
@@ -264,7 +264,7 @@ mod tests {
 
     /// Sorts the rows and encodes them in chunks of `chunk_rows`. Returns the files and the digest.
     fn encode(batch: RecordBatch, layout: &BucketLayout, chunk_rows: usize) -> Result<(Vec<EncodedFile>, u128), DataError> {
-        let rows = SortedRows::sort(batch, &layout.by)?;
+        let rows = SortedRows::sort(batch, &layout.ordering)?;
         let (mut encoder, mut files) = (BucketEncoder::new(layout.clone(), rows.num_rows()), Vec::new());
         for start in (0..rows.num_rows()).step_by(chunk_rows) {
             files.extend(encoder.push(rows.slice(start, chunk_rows.min(rows.num_rows() - start)))?);
@@ -289,12 +289,13 @@ mod tests {
     #[test]
     fn one_file_has_the_rows_and_row_groups_of_all_buckets() {
         for layout in layouts() {
-            let hashes = layout.by.buckets(&table()).unwrap();
+            let hashes = layout.ordering.bucket_hashes(&table()).unwrap();
             let bucket = |number| {
                 let mask: BooleanArray = hashes.iter().map(|hash| Some(hash >> 125 == number)).collect();
                 encode(filter_record_batch(&table(), &mask).unwrap(), &layout, usize::MAX).unwrap().0
             };
-            let whole = encode(table(), &BucketLayout { whole: Some(3), ..layout.clone() }, usize::MAX).unwrap().0;
+            let whole =
+                encode(table(), &BucketLayout { single_file_bucket_bits: Some(3), ..layout.clone() }, usize::MAX).unwrap().0;
             assert_eq!(read(whole), read((0..8).flat_map(bucket).collect()), "{layout:?}");
         }
     }
@@ -321,7 +322,7 @@ mod tests {
     #[test]
     fn shards_end_between_queries() {
         let ids: ScalarBuffer<u128> = vec![7, 7, 7, 1, 1, 9, 9, 9, 9, 9, 9, 4].into();
-        let rows = SortedRows { batch: queries([None; 12]), buckets: ids.clone(), places: ids };
+        let rows = SortedRows { batch: queries([None; 12]), buckets: ids.clone(), sort_hashes: ids };
         let ends = |shard_rows| BucketEncoder::new(layout(None, Some("q"), shard_rows), 12).group_ends(&rows);
         assert_eq!([ends(5), ends(6), ends(2), ends(100)], [vec![5, 11], vec![5, 11], vec![3, 5, 11], vec![]]);
     }

@@ -8,11 +8,11 @@ use std::cmp::Ordering;
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::buffer::ScalarBuffer;
 use arrow::compute::{concat_batches, interleave_record_batch, take_record_batch};
+use sheaf_formats::rowid::RowValues;
 use sheaf_learn::hash::ValueHasher;
+use sheaf_storage::error::DataError;
 
-use super::{Placing, failed, places};
-use crate::error::DataError;
-use crate::rowid::RowValues;
+use super::{RowOrdering, sink_error, sort_hashes};
 
 /// Rows in canonical order, with the hashes that they are sorted by.
 #[derive(Debug, Clone)]
@@ -23,14 +23,14 @@ pub struct SortedRows {
     /// hash.
     pub(super) buckets: ScalarBuffer<u128>,
     /// The hash of each row's key, or of its content if there is no key.
-    pub(super) places: ScalarBuffer<u128>,
+    pub(super) sort_hashes: ScalarBuffer<u128>,
 }
 
 impl SortedRows {
     /// Sorts the rows in memory.
-    pub fn sort(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
-        let unsorted = Self::from_sorted(batch, by)?;
-        let rows = u32::try_from(unsorted.num_rows()).map_err(|_| failed("cannot sort more than 2^32 rows in memory"))?;
+    pub fn sort(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
+        let unsorted = Self::from_sorted(batch, ordering)?;
+        let rows = u32::try_from(unsorted.num_rows()).map_err(|_| sink_error("cannot sort more than 2^32 rows in memory"))?;
         // The top 32 bits of the hash and the row number fit one integer. Only ties need the full comparison.
         let packed = |(hash, row): (&u128, u32)| ((hash >> 96) as u64) << 32 | u64::from(row);
         let mut order: Vec<u64> = unsorted.buckets.iter().zip(0..rows).map(packed).collect();
@@ -41,16 +41,16 @@ impl SortedRows {
         }
         let order = UInt32Array::from_iter_values(order.into_iter().map(|packed| packed as u32));
         let take = |hashes: &[u128]| order.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
-        let places = take(&unsorted.places);
-        let buckets = if by.query.is_some() { take(&unsorted.buckets) } else { places.clone() };
-        Ok(Self { batch: take_record_batch(&unsorted.batch, &order).map_err(failed)?, buckets, places })
+        let places = take(&unsorted.sort_hashes);
+        let buckets = if ordering.query.is_some() { take(&unsorted.buckets) } else { places.clone() };
+        Ok(Self { batch: take_record_batch(&unsorted.batch, &order).map_err(sink_error)?, buckets, sort_hashes: places })
     }
 
     /// Computes the hashes of rows that are in canonical order already.
-    pub fn from_sorted(batch: RecordBatch, by: &Placing) -> Result<Self, DataError> {
-        let places = ScalarBuffer::from(places(&batch, &by.key)?);
-        let buckets = if by.query.is_some() { ScalarBuffer::from(by.buckets(&batch)?) } else { places.clone() };
-        Ok(Self { batch, buckets, places })
+    pub fn from_sorted(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
+        let places = ScalarBuffer::from(sort_hashes(&batch, &ordering.key)?);
+        let buckets = if ordering.query.is_some() { ScalarBuffer::from(ordering.bucket_hashes(&batch)?) } else { places.clone() };
+        Ok(Self { batch, buckets, sort_hashes: places })
     }
 
     /// Performs one step of a k-way merge, given the next rows of each run.
@@ -64,7 +64,7 @@ impl SortedRows {
             let mut comparator = RowComparator::new(heads)?;
             let last_rows = heads.iter().enumerate().map(|(run, head)| (run, head.num_rows() - 1));
             let bound =
-                last_rows.min_by(|a, b| comparator.compare(*a, *b)).ok_or_else(|| failed("there are no runs to merge"))?;
+                last_rows.min_by(|a, b| comparator.compare(*a, *b)).ok_or_else(|| sink_error("there are no runs to merge"))?;
             for (run, head) in heads.iter().enumerate() {
                 let before = order.len();
                 order
@@ -76,9 +76,9 @@ impl SortedRows {
         }
         let batches: Vec<&RecordBatch> = heads.iter().map(|head| &head.batch).collect();
         let merged = Self {
-            batch: interleave_record_batch(&batches, &order).map_err(failed)?,
+            batch: interleave_record_batch(&batches, &order).map_err(sink_error)?,
             buckets: order.iter().map(|(run, row)| heads[*run].buckets[*row]).collect(),
-            places: order.iter().map(|(run, row)| heads[*run].places[*row]).collect(),
+            sort_hashes: order.iter().map(|(run, row)| heads[*run].sort_hashes[*row]).collect(),
         };
         for (head, taken) in heads.iter_mut().zip(taken) {
             *head = head.slice(taken, head.num_rows() - taken);
@@ -92,16 +92,16 @@ impl SortedRows {
     }
 
     pub(super) fn slice(&self, offset: usize, rows: usize) -> Self {
-        let (buckets, places) = (self.buckets.slice(offset, rows), self.places.slice(offset, rows));
-        Self { batch: self.batch.slice(offset, rows), buckets, places }
+        let (buckets, places) = (self.buckets.slice(offset, rows), self.sort_hashes.slice(offset, rows));
+        Self { batch: self.batch.slice(offset, rows), buckets, sort_hashes: places }
     }
 
     /// Returns these rows followed by `later`.
     pub(super) fn concat(&self, later: &Self) -> Result<Self, DataError> {
         Ok(Self {
-            batch: concat_batches(self.batch.schema_ref(), [&self.batch, &later.batch]).map_err(failed)?,
+            batch: concat_batches(self.batch.schema_ref(), [&self.batch, &later.batch]).map_err(sink_error)?,
             buckets: self.buckets.iter().chain(later.buckets.iter()).copied().collect(),
-            places: self.places.iter().chain(later.places.iter()).copied().collect(),
+            sort_hashes: self.sort_hashes.iter().chain(later.sort_hashes.iter()).copied().collect(),
         })
     }
 }
@@ -121,7 +121,7 @@ impl<'a> RowComparator<'a> {
     }
 
     fn compare(&mut self, a: (usize, usize), b: (usize, usize)) -> Ordering {
-        let hashes = |(batch, row): (usize, usize)| (self.batches[batch].buckets[row], self.batches[batch].places[row]);
+        let hashes = |(batch, row): (usize, usize)| (self.batches[batch].buckets[row], self.batches[batch].sort_hashes[row]);
         let by_hashes = hashes(a).cmp(&hashes(b));
         by_hashes.then_with(|| {
             self.left.clear();

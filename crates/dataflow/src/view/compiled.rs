@@ -11,95 +11,97 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{Decimal128Type, Float32Type, Float64Type, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
-use sheaf_job::features::frame::meant;
+use sheaf_job::features::frame::suggest_name;
 use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::shard::{Column, EncodedShard, Frame, Schema, Segment};
-use sheaf_learn::statistics::profile::{is_long, shortened};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, ShardRowLayout};
+use sheaf_learn::statistics::profile::{abbreviate, needs_abbreviation};
 
-use crate::features::distinct::distinct_texts;
-use crate::features::expression::{self, Compiled};
-use crate::features::kinds::{cast_to, missing, numbers, type_name};
-use crate::features::render::each_text;
-use crate::features::run::{self, Columns, Ready, Rows, Training, Values, plain};
-use crate::features::{FitError, Type};
+use crate::features::canonical_string::for_each_string;
+use crate::features::column_types::{cast_to, missing_mask, to_f64, type_name};
+use crate::features::distinct::distinct_strings;
+use crate::features::expression::{self, CompiledExpression};
+use crate::features::run::{self, BatchRows, ColumnValues, ColumnsByName, CompiledOp, TrainingRows, plain_column};
+use crate::features::{FeatureType, FitError};
 use crate::prepared::PreparedShard;
-use crate::queries;
-use crate::split::{Grouped, Places, group};
+use crate::ranking_groups;
+use crate::split::{SplitAssignment, SplitPermutation, group_by_split};
 use crate::target::transform_value;
-use crate::view::beside::CompiledBeside;
-use crate::view::{Output, RowIds, Source, Test, View};
+use crate::view::auxiliary::CompiledAuxiliaryColumn;
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 
 /// A compiled [`EncodingSpec`], which can be shared between threads.
 pub struct CompiledView {
-    view: View,
-    schema: Schema,
+    view: EncodingSpec,
+    schema: EncodedSchema,
     prepared: SchemaRef,
     /// The input columns of the feature steps.
-    starts: Vec<Reading>,
-    ops: Vec<Ready>,
-    target: Option<Reading>,
-    weight: Option<Reading>,
-    offset: Option<Reading>,
-    query: Option<Reading>,
-    split: Option<Reading>,
-    folds_by: Option<Reading>,
+    step_inputs: Vec<ColumnReader>,
+    ops: Vec<CompiledOp>,
+    target: Option<ColumnReader>,
+    weight: Option<ColumnReader>,
+    offset: Option<ColumnReader>,
+    query: Option<ColumnReader>,
+    split: Option<ColumnReader>,
+    fold_column: Option<ColumnReader>,
     /// The group column by which target encoders assign their folds.
-    group: Option<Reading>,
-    ids: Vec<Reading>,
-    filters: BTreeMap<String, Condition>,
+    group: Option<ColumnReader>,
+    ids: Vec<ColumnReader>,
+    filters: BTreeMap<String, CompiledPredicate>,
     /// For each output, its compiled form if it is an auxiliary column.
-    beside: Vec<Option<CompiledBeside>>,
+    auxiliary: Vec<Option<CompiledAuxiliaryColumn>>,
     /// Cached, because computing it clones every vocabulary.
     reads_row_ids: bool,
 }
 
 /// Reads one prepared column from batches, converting it to a given type.
-pub(crate) struct Reading {
-    at: usize,
+pub(crate) struct ColumnReader {
+    index: usize,
     name: String,
-    pub ty: Type,
+    pub ty: FeatureType,
 }
 
 /// A compiled row-wise predicate over prepared columns.
-struct Condition {
-    reads: Vec<Reading>,
-    compiled: Compiled,
+struct CompiledPredicate {
+    reads: Vec<ColumnReader>,
+    compiled: CompiledExpression,
 }
 
 impl CompiledView {
-    pub(super) fn new(view: &View, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledView, FitError> {
-        let (ops, inputs) = view.lowered();
-        let types: BTreeMap<&String, Type> = view.columns.iter().map(|(name, ty)| (name, *ty)).collect();
-        let positions = crate::types::index_by_name(&prepared);
+    pub(super) fn new(view: &EncodingSpec, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledView, FitError> {
+        let (ops, inputs) = view.required_ops();
+        let types: BTreeMap<&String, FeatureType> = view.columns.iter().map(|(name, ty)| (name, *ty)).collect();
+        let positions = sheaf_formats::types::index_by_name(&prepared);
         let start = |name: &String| match types.get(name) {
-            Some(ty) => check_reading(&prepared, positions.get(name.as_str()).copied(), name, Some(*ty)),
-            None => Err(FitError::Data(format!("the pipeline reads `{name}` but does not list it as an input; it is corrupt or was modified"))),
+            Some(ty) => column_reader_at(&prepared, positions.get(name.as_str()).copied(), name, Some(*ty)),
+            None => Err(FitError::Data(format!(
+                "the pipeline reads `{name}` but does not list it as an input; it is corrupt or was modified"
+            ))),
         };
         let starts = inputs.iter().map(start).collect::<Result<_, _>>()?;
-        let role = |name: Option<&str>, ty: Option<Type>| name.map(|n| reading(&prepared, n, ty)).transpose();
+        let role = |name: Option<&str>, ty: Option<FeatureType>| name.map(|n| column_reader(&prepared, n, ty)).transpose();
         let target = view.target.as_ref();
         let ids = match &view.row_ids {
-            RowIds::OfColumns(columns) => columns.iter().map(|c| reading(&prepared, c, None)).collect::<Result<_, _>>()?,
+            RowIds::OfColumns(columns) => columns.iter().map(|c| column_reader(&prepared, c, None)).collect::<Result<_, _>>()?,
             _ => Vec::new(),
         };
-        let beside = |output: &Output| match &output.source {
-            Source::Beside(beside) => beside.compile(&prepared, session).map(Some),
+        let beside = |output: &EncodedOutput| match &output.source {
+            OutputSource::Beside(beside) => beside.compile(&prepared, session).map(Some),
             _ => Ok(None),
         };
         Ok(CompiledView {
-            beside: view.outputs.iter().map(beside).collect::<Result<_, _>>()?,
+            auxiliary: view.outputs.iter().map(beside).collect::<Result<_, _>>()?,
             schema: view.schema(),
-            starts,
-            group: role(view.group(&ops), None)?,
+            step_inputs: starts,
+            group: role(view.fold_group_column(&ops), None)?,
             ops: run::compile(ops, session)?,
             target: role(target.map(|t| t.column.as_str()), target.map(|t| t.data_type))?,
             weight: role(view.weight.as_deref(), None)?,
             offset: role(view.offset.as_deref(), None)?,
             query: role(view.query.as_deref(), None)?,
-            split: role(view.split.reads(), view.split.reads_as())?,
-            folds_by: role(view.split.folds_by(), None)?,
+            split: role(view.split.input_column(), view.split.input_type())?,
+            fold_column: role(view.split.fold_column(), None)?,
             ids,
-            filters: conditions(view, &prepared, session)?,
+            filters: compile_predicates(view, &prepared, session)?,
             reads_row_ids: view.reads_row_ids(),
             view: view.clone(),
             prepared,
@@ -107,14 +109,14 @@ impl CompiledView {
     }
 
     /// Returns the schema of the encoded shards.
-    pub fn schema(&self) -> &Schema {
+    pub fn schema(&self) -> &EncodedSchema {
         &self.schema
     }
 
     /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> BTreeMap<String, u64> {
         let lookups = self.ops.iter().filter_map(|op| match op {
-            Ready::Slots(lookup) => Some(lookup.unknown()),
+            CompiledOp::Slots(lookup) => Some(lookup.unknown_count()),
             _ => None,
         });
         lookups.filter(|(_, n)| *n > 0).map(|(c, n)| (c.to_string(), n)).collect()
@@ -122,34 +124,40 @@ impl CompiledView {
 
     /// Encodes one shard. Rows are grouped by split and retain their order within each split.
     pub fn encode(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
-        let (whole, frame) = self.encode_whole(shard)?;
-        whole.seen(&frame, self.view.held_out).ok_or_else(|| FitError::Data("the held-out fold does not exist".into()))
+        let (all_folds, frame) = self.encode_all_folds(shard)?;
+        all_folds
+            .into_fold_window(&frame, self.view.held_out)
+            .ok_or_else(|| FitError::Data("the held-out fold does not exist".into()))
     }
 
     /// Encodes one shard with all of its folds, so that it can be cached once for cross-validation. The returned frame
     /// gives the row range of each fold.
-    pub fn encode_whole(&self, shard: &PreparedShard) -> Result<(EncodedShard, Frame), FitError> {
-        self.encode_by(shard, group)
+    pub fn encode_all_folds(&self, shard: &PreparedShard) -> Result<(EncodedShard, ShardRowLayout), FitError> {
+        self.encode_by(shard, group_by_split)
     }
 
     /// Encodes one shard in its original row order, ignoring the splits.
     pub(crate) fn encode_in_order(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
-        self.encode_by(shard, Grouped::nothing).map(|(encoded, _)| encoded)
+        self.encode_by(shard, SplitPermutation::identity).map(|(encoded, _)| encoded)
     }
 
-    fn encode_by(&self, shard: &PreparedShard, group: impl Fn(&Places) -> Grouped) -> Result<(EncodedShard, Frame), FitError> {
+    fn encode_by(
+        &self,
+        shard: &PreparedShard,
+        group: impl Fn(&SplitAssignment) -> SplitPermutation,
+    ) -> Result<(EncodedShard, ShardRowLayout), FitError> {
         if self.reads_row_ids && shard.batch.num_rows() != shard.row_ids.len() {
             let (rows, ids) = (shard.batch.num_rows(), shard.row_ids.len());
             return Err(FitError::Data(format!("shard {}: {rows} rows but {ids} row ids", shard.index)));
         }
         if shard.batch.schema_ref() != &self.prepared {
-            self.same_columns(&shard.batch)?;
+            self.check_schema(&shard.batch)?;
         }
-        match self.kept(&shard.batch)? {
+        match self.row_mask(&shard.batch)? {
             None => self.encode_rows(shard.index, &shard.batch, &shard.row_ids, group),
             Some(keep) => {
-                let made = |source| FitError::Arrow { what: format!("filter shard {}", shard.index), source };
-                let batch = filter_record_batch(&shard.batch, &keep).map_err(made)?;
+                let arrow_error = |source| FitError::Arrow { what: format!("filter shard {}", shard.index), source };
+                let batch = filter_record_batch(&shard.batch, &keep).map_err(arrow_error)?;
                 let ids = shard.row_ids.iter().zip(keep.values()).filter(|(_, k)| *k).map(|(id, _)| *id);
                 self.encode_rows(shard.index, &batch, &ids.collect::<Vec<_>>(), group)
             }
@@ -157,7 +165,7 @@ impl CompiledView {
     }
 
     /// Checks that the batch has the column names and types that the view was compiled for. Metadata may differ.
-    fn same_columns(&self, batch: &RecordBatch) -> Result<(), FitError> {
+    fn check_schema(&self, batch: &RecordBatch) -> Result<(), FitError> {
         let same = |(a, b): (&Arc<_>, &Arc<_>)| {
             let (a, b): (&arrow::datatypes::Field, &arrow::datatypes::Field) = (a, b);
             a.name() == b.name() && a.data_type() == b.data_type()
@@ -170,13 +178,13 @@ impl CompiledView {
     }
 
     /// Returns the mask of the rows that pass the filter and have no null ID column, or `None` if no rows are filtered.
-    fn kept(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>, FitError> {
+    fn row_mask(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>, FitError> {
         let mut keep = match &self.view.filter {
-            Some(filter) => Some(self.condition(filter, batch)?),
+            Some(filter) => Some(self.evaluate_predicate(filter, batch)?),
             None => None,
         };
         for reading in &self.ids {
-            let null = missing(&reading.read(batch)?, reading.ty);
+            let null = missing_mask(&reading.read(batch)?, reading.ty);
             let here = keep.take().unwrap_or_else(|| BooleanArray::from(vec![true; batch.num_rows()]));
             keep = Some(here.values().iter().zip(null.values().iter()).map(|(k, n)| Some(k && !n)).collect());
         }
@@ -184,7 +192,7 @@ impl CompiledView {
     }
 
     /// Evaluates a predicate, treating null as false.
-    fn condition(&self, sql: &str, batch: &RecordBatch) -> Result<BooleanArray, FitError> {
+    fn evaluate_predicate(&self, sql: &str, batch: &RecordBatch) -> Result<BooleanArray, FitError> {
         let Some(condition) = self.filters.get(sql) else {
             return Err(FitError::Data(format!("predicate `{sql}` was not compiled")));
         };
@@ -198,81 +206,94 @@ impl CompiledView {
         index: u32,
         batch: &RecordBatch,
         row_ids: &[u128],
-        group: impl Fn(&Places) -> Grouped,
-    ) -> Result<(EncodedShard, Frame), FitError> {
+        group: impl Fn(&SplitAssignment) -> SplitPermutation,
+    ) -> Result<(EncodedShard, ShardRowLayout), FitError> {
         let rows = batch.num_rows();
-        let mut columns = Columns::new();
-        for reading in &self.starts {
-            columns.insert(reading.name.clone(), Values::Plain(reading.read(batch)?, reading.ty));
+        let mut columns = ColumnsByName::new();
+        for reading in &self.step_inputs {
+            columns.insert(reading.name.clone(), ColumnValues::Plain(reading.read(batch)?, reading.ty));
         }
-        let text = self.split.as_ref().map(|r| r.read(batch)).transpose()?;
-        let places = self.view.split.places(rows, row_ids, text.as_ref())?;
-        let groups = self.folds_by.as_ref().map(|r| r.read(batch)).transpose()?;
+        let split_values = self.split.as_ref().map(|r| r.read(batch)).transpose()?;
+        let places = self.view.split.assign(rows, row_ids, split_values.as_ref())?;
+        let groups = self.fold_column.as_ref().map(|r| r.read(batch)).transpose()?;
         let places = self.view.split.with_folds(places, row_ids, groups.as_ref())?;
         // In a split by time, row IDs encode the timestamp, so that target encoders use only earlier rows.
-        let times = self.view.split.time_ids(text.as_ref())?;
-        let (own_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));
+        let times = self.view.split.time_ids(split_values.as_ref())?;
+        let (original_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));
         let trains = |row: usize| {
             let held_out = places.folds.get(row).is_some_and(|fold| Some(*fold) == self.view.held_out);
-            let left_out = places.left_out.get(row).copied().unwrap_or(false);
-            places.segments[row] == Segment::Train && !held_out && !left_out
+            let left_out = places.excluded.get(row).copied().unwrap_or(false);
+            places.segments[row] == DataSplit::Train && !held_out && !left_out
         };
         let group_ids = self.group.as_ref().map(|group| group.ids(batch)).transpose()?;
         let fold_ids = group_ids.as_deref().unwrap_or(row_ids);
-        run::run(&self.ops, &mut columns, &Rows { count: rows, training: Training { ids: fold_ids, is: &trains } })?;
-        let queries = self.query.as_ref().map(|query| query.queries(batch, &places.segments)).transpose()?;
+        run::run(
+            &self.ops,
+            &mut columns,
+            &BatchRows { count: rows, training: TrainingRows { ids: fold_ids, is_training: &trains } },
+        )?;
+        let queries = self.query.as_ref().map(|query| query.ranking_group_numbers(batch, &places.segments)).transpose()?;
         let grouped = group(&places);
-        let outputs = self.view.outputs.iter().zip(&self.beside).map(|(output, beside)| match beside {
-            Some(beside) => beside.make(batch, own_ids, &grouped),
-            None => self.output(output, &columns, batch, &grouped),
+        let outputs = self.view.outputs.iter().zip(&self.auxiliary).map(|(output, beside)| match beside {
+            Some(beside) => beside.encode(batch, original_ids, &grouped),
+            None => self.encode_output(output, &columns, batch, &grouped),
         });
         let shard = EncodedShard {
             index,
-            rows: grouped.frame.stored(),
+            rows: grouped.frame.stored_rows(),
             bounds: [0; 4],
             columns: outputs.collect::<Result<_, _>>()?,
             target: self.read_target(batch)?.map(|v| grouped.apply(v).into()),
-            weight: self.role("weight", &self.weight, batch)?.map(|v| grouped.apply(v).into()),
-            offset: self.role("offset", &self.offset, batch)?.map(|v| grouped.apply(v).into()),
+            weight: self.read_role("weight", &self.weight, batch)?.map(|v| grouped.apply(v).into()),
+            offset: self.read_role("offset", &self.offset, batch)?.map(|v| grouped.apply(v).into()),
             query: queries.map(|v| grouped.apply(v).into()),
             row_ids: self.read_ids(batch, row_ids, fold_ids)?.map(|v| grouped.apply(v).into()),
         };
         Ok((shard, grouped.frame))
     }
 
-    fn output(&self, output: &Output, columns: &Columns, batch: &RecordBatch, grouped: &Grouped) -> Result<Column, FitError> {
-        let number = |name: &str| plain(columns, name).map(|(array, ty)| numeric(&array, ty, grouped));
+    fn encode_output(
+        &self,
+        output: &EncodedOutput,
+        columns: &ColumnsByName,
+        batch: &RecordBatch,
+        grouped: &SplitPermutation,
+    ) -> Result<EncodedColumn, FitError> {
+        let number = |name: &str| plain_column(columns, name).map(|(array, ty)| encode_numeric(&array, ty, grouped));
         match &output.source {
-            Source::Number(name) => number(name),
-            Source::Beside(_) => Err(FitError::Data(format!("`{}` was not compiled", output.name))),
-            Source::Feature => match columns.get(&output.name) {
-                Some(Values::Code(codes)) => Ok(Column::Code(grouped.pick(codes.len(), |row| codes[row]).into())),
-                Some(Values::Sparse(offsets, entries)) => {
+            OutputSource::Number(name) => number(name),
+            OutputSource::Beside(_) => Err(FitError::Data(format!("`{}` was not compiled", output.name))),
+            OutputSource::Feature => match columns.get(&output.name) {
+                Some(ColumnValues::Code(codes)) => Ok(EncodedColumn::Code(grouped.gather(codes.len(), |row| codes[row]).into())),
+                Some(ColumnValues::Sparse(offsets, entries)) => {
                     let (offsets, entries) = grouped.apply_sparse(offsets, entries);
-                    Ok(Column::sparse(offsets, entries))
+                    Ok(EncodedColumn::sparse(offsets, entries))
                 }
                 _ => number(&output.name),
             },
-            Source::Text(name) | Source::Glimpse(name) => {
-                let (array, ty) = plain(columns, name)?;
-                let (codes, mut values) = distinct_texts(&array, ty)?;
-                if matches!(&output.source, Source::Glimpse(_)) {
-                    values.iter_mut().filter(|value| is_long(value)).for_each(|value| *value = shortened(value).into());
+            OutputSource::Text(name) | OutputSource::Glimpse(name) => {
+                let (array, ty) = plain_column(columns, name)?;
+                let (codes, mut values) = distinct_strings(&array, ty)?;
+                if matches!(&output.source, OutputSource::Glimpse(_)) {
+                    values
+                        .iter_mut()
+                        .filter(|value| needs_abbreviation(value))
+                        .for_each(|value| *value = abbreviate(value).into());
                 }
-                Ok(Column::Bytes { codes: grouped.apply(codes).into(), values: values.into() })
+                Ok(EncodedColumn::Bytes { codes: grouped.apply(codes).into(), values: values.into() })
             }
-            Source::Flag { test, filter } => {
+            OutputSource::Flag { test, filter } => {
                 let mut flags = match test {
-                    Test::True(condition) => {
-                        self.condition(condition, batch)?.values().iter().map(|is| f32::from(u8::from(is))).collect()
+                    RowPredicate::True(condition) => {
+                        self.evaluate_predicate(condition, batch)?.values().iter().map(|is| f32::from(u8::from(is))).collect()
                     }
-                    _ => flags(test, columns, batch.num_rows())?,
+                    _ => evaluate_test(test, columns, batch.num_rows())?,
                 };
                 if let Some(filter) = filter {
-                    let here = self.condition(filter, batch)?;
+                    let here = self.evaluate_predicate(filter, batch)?;
                     flags.iter_mut().zip(here.values().iter()).for_each(|(f, here)| *f = if here { *f } else { 0.0 });
                 }
-                Ok(Column::F32(grouped.apply(flags).into()))
+                Ok(EncodedColumn::F32(grouped.apply(flags).into()))
             }
         }
     }
@@ -286,12 +307,12 @@ impl CompiledView {
     }
 
     /// Reads the weight or offset column. A null is an error.
-    fn role(&self, role: &str, reading: &Option<Reading>, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
+    fn read_role(&self, role: &str, reading: &Option<ColumnReader>, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
         let Some(reading) = reading else { return Ok(None) };
-        let values = numbers(&reading.read(batch)?, reading.ty);
+        let values = to_f64(&reading.read(batch)?, reading.ty);
         match values.iter().filter(|v| v.is_nan()).count() {
             0 => Ok(Some(values)),
-            nulls => Err(role_error(role, &reading.name, nulls as u64, values.len() as u64)),
+            nulls => Err(null_role_error(role, &reading.name, nulls as u64, values.len() as u64)),
         }
     }
 
@@ -311,122 +332,134 @@ impl CompiledView {
     }
 }
 
-impl Reading {
+impl ColumnReader {
     pub(crate) fn read(&self, batch: &RecordBatch) -> Result<ArrayRef, FitError> {
-        cast_to(&self.name, batch.column(self.at), self.ty)
+        cast_to(&self.name, batch.column(self.index), self.ty)
     }
 
     /// Returns the hash of each row's value.
     fn ids(&self, batch: &RecordBatch) -> Result<Vec<u128>, FitError> {
-        queries::ids(&self.read(batch)?).map_err(|e| FitError::Data(e.to_string()))
+        ranking_groups::group_ids(&self.read(batch)?).map_err(|e| FitError::Data(e.to_string()))
     }
 
     /// Returns the number of each row's ranking group. Fails if a group has rows in several splits.
-    fn queries(&self, batch: &RecordBatch, segments: &[Segment]) -> Result<Vec<u32>, FitError> {
+    fn ranking_group_numbers(&self, batch: &RecordBatch, segments: &[DataSplit]) -> Result<Vec<u32>, FitError> {
         let column = self.read(batch)?;
-        let numbers = queries::numbers(&queries::ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
-        queries::check_whole(&self.name, &column, &numbers, segments)?;
+        let numbers =
+            ranking_groups::group_numbers(&ranking_groups::group_ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
+        ranking_groups::check_groups_not_split(&self.name, &column, &numbers, segments)?;
         Ok(numbers)
     }
 }
 
 /// Returns a reader for the column `name`, which converts it to `ty` if given. Fails if the column is missing or
 /// incompatible.
-pub(crate) fn reading(prepared: &SchemaRef, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
-    check_reading(prepared, prepared.column_with_name(name).map(|(at, _)| at), name, ty)
+pub(crate) fn column_reader(prepared: &SchemaRef, name: &str, ty: Option<FeatureType>) -> Result<ColumnReader, FitError> {
+    column_reader_at(prepared, prepared.column_with_name(name).map(|(at, _)| at), name, ty)
 }
 
 /// Like [`column_reader`], for a caller that has already looked up the position of the column.
-fn check_reading(prepared: &SchemaRef, position: Option<usize>, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
+fn column_reader_at(
+    prepared: &SchemaRef,
+    position: Option<usize>,
+    name: &str,
+    ty: Option<FeatureType>,
+) -> Result<ColumnReader, FitError> {
     let Some((at, field)) = position.map(|at| (at, prepared.field(at))) else {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
-        let hint = meant(name, names, "available columns:");
+        let hint = suggest_name(name, names, "available columns:");
         return Err(FitError::Data(format!("column `{name}` not found; {hint}")));
     };
-    let own = Type::of(field.data_type());
-    match (own, ty) {
-        (Some(own), None) => Ok(Reading { at, name: name.to_string(), ty: own }),
-        (Some(own), Some(ty)) if ty.accepts(own) => Ok(Reading { at, name: name.to_string(), ty }),
+    let actual = FeatureType::from_arrow(field.data_type());
+    match (actual, ty) {
+        (Some(actual), None) => Ok(ColumnReader { index: at, name: name.to_string(), ty: actual }),
+        (Some(actual), Some(ty)) if ty.accepts(actual) => Ok(ColumnReader { index: at, name: name.to_string(), ty }),
         (_, ty) => {
             let has = type_name(field.data_type());
-            let wants = ty.map_or("a plain column".to_string(), Type::name);
+            let wants = ty.map_or("a plain column".to_string(), FeatureType::name);
             Err(FitError::Data(format!("column `{name}` is {has}, but {wants} is needed; cast it in `prepare`")))
         }
     }
 }
 
 /// Compiles each predicate of the view.
-fn conditions(view: &View, prepared: &SchemaRef, session: &SessionContext) -> Result<BTreeMap<String, Condition>, FitError> {
+fn compile_predicates(
+    view: &EncodingSpec,
+    prepared: &SchemaRef,
+    session: &SessionContext,
+) -> Result<BTreeMap<String, CompiledPredicate>, FitError> {
     let mut out = BTreeMap::new();
-    for sql in view.conditions() {
+    for sql in view.predicates() {
         let planned = expression::plan(session, "where", sql, &view.columns, &view.params)?;
         let typed = |name: &String| view.columns.iter().find(|(n, _)| n == name).cloned();
-        let columns: Vec<(String, Type)> = planned.reads.iter().filter_map(typed).collect();
-        let reads = columns.iter().map(|(n, ty)| reading(prepared, n, Some(*ty))).collect::<Result<_, _>>()?;
-        let compiled = expression::compile(session, "where", sql, &columns, &view.params, Type::Bool)?;
-        out.insert(sql.to_owned(), Condition { reads, compiled });
+        let columns: Vec<(String, FeatureType)> = planned.reads.iter().filter_map(typed).collect();
+        let reads = columns.iter().map(|(n, ty)| column_reader(prepared, n, Some(*ty))).collect::<Result<_, _>>()?;
+        let compiled = expression::compile(session, "where", sql, &columns, &view.params, FeatureType::Bool)?;
+        out.insert(sql.to_owned(), CompiledPredicate { reads, compiled });
     }
     Ok(out)
 }
 
 /// Encodes a numeric column in split order. Float arrays are read directly, without an intermediate copy.
-fn numeric(array: &ArrayRef, ty: Type, grouped: &Grouped) -> Column {
+fn encode_numeric(array: &ArrayRef, ty: FeatureType, grouped: &SplitPermutation) -> EncodedColumn {
     match ty {
-        Type::Float32 => {
+        FeatureType::Float32 => {
             let values = array.as_primitive::<Float32Type>();
-            let one_nan = |v: f32| if v.is_nan() { f32::NAN } else { v };
+            let canonical_nan = |v: f32| if v.is_nan() { f32::NAN } else { v };
             let raw = values.values();
             let picked = match values.nulls().filter(|nulls| nulls.null_count() > 0) {
-                None => grouped.pick(raw.len(), |row| one_nan(raw[row])),
-                Some(nulls) => grouped.pick(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { one_nan(raw[row]) }),
+                None => grouped.gather(raw.len(), |row| canonical_nan(raw[row])),
+                Some(nulls) => {
+                    grouped.gather(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { canonical_nan(raw[row]) })
+                }
             };
-            Column::F32(picked.into())
+            EncodedColumn::F32(picked.into())
         }
-        Type::Float64 if array.null_count() == 0 => {
+        FeatureType::Float64 if array.null_count() == 0 => {
             let raw = array.as_primitive::<Float64Type>().values();
-            floats(grouped.pick(raw.len(), |row| raw[row]))
+            narrowest_float_column(grouped.gather(raw.len(), |row| raw[row]))
         }
-        _ => floats(grouped.apply(numbers(array, ty))),
+        _ => narrowest_float_column(grouped.apply(to_f64(array, ty))),
     }
 }
 
 /// Stores the values as `f32` if that is lossless, and otherwise as `f64`. Missing values become the canonical NaN.
-fn floats(values: Vec<f64>) -> Column {
+fn narrowest_float_column(values: Vec<f64>) -> EncodedColumn {
     if values.iter().all(|v| v.is_nan() || f64::from(*v as f32).to_bits() == v.to_bits()) {
-        return Column::F32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
+        return EncodedColumn::F32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
     }
-    Column::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
+    EncodedColumn::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
 }
 
-fn flags(test: &Test, columns: &Columns, rows: usize) -> Result<Vec<f32>, FitError> {
+fn evaluate_test(test: &RowPredicate, columns: &ColumnsByName, rows: usize) -> Result<Vec<f32>, FitError> {
     let flag = |set: bool| if set { 1.0 } else { 0.0 };
     match test {
         // The caller evaluates SQL predicates against the original batch.
-        Test::Row | Test::True(_) => Ok(vec![1.0; rows]),
-        Test::Null(column) => {
-            let (array, _) = plain(columns, column)?;
+        RowPredicate::Row | RowPredicate::True(_) => Ok(vec![1.0; rows]),
+        RowPredicate::Null(column) => {
+            let (array, _) = plain_column(columns, column)?;
             Ok((0..rows).map(|i| flag(array.is_null(i))).collect())
         }
-        Test::Outside { column, min, max } => {
-            let (array, ty) = plain(columns, column)?;
+        RowPredicate::Outside { column, min, max } => {
+            let (array, ty) = plain_column(columns, column)?;
             let inside = |v: f64| min.is_none_or(|m| v >= m) && max.is_none_or(|m| v <= m) && !v.is_nan();
-            let values = numbers(&array, ty);
+            let values = to_f64(&array, ty);
             Ok(values.iter().enumerate().map(|(i, v)| flag(array.is_valid(i) && !inside(*v))).collect())
         }
     }
 }
 
 /// Appends a column's values to each row's hasher.
-fn hash_column(array: &ArrayRef, ty: Type, hashers: &mut [ValueHasher]) {
+fn hash_column(array: &ArrayRef, ty: FeatureType, hashers: &mut [ValueHasher]) {
     match ty {
-        Type::Float32 | Type::Float64 => {
-            hashers.iter_mut().zip(numbers(array, ty)).for_each(|(h, v)| h.f64(v));
+        FeatureType::Float32 | FeatureType::Float64 => {
+            hashers.iter_mut().zip(to_f64(array, ty)).for_each(|(h, v)| h.f64(v));
         }
-        Type::Decimal(_, scale) => {
+        FeatureType::Decimal(_, scale) => {
             hashers.iter_mut().zip(array.as_primitive::<Decimal128Type>().values()).for_each(|(h, v)| h.decimal(*v, scale));
         }
         // Distinct values have distinct canonical strings.
-        _ => each_text(array, ty, |row, text| match text {
+        _ => for_each_string(array, ty, |row, text| match text {
             Some(text) => hashers[row].bytes(text.as_bytes()),
             None => hashers[row].null(),
         }),
@@ -434,6 +467,6 @@ fn hash_column(array: &ArrayRef, ty: Type, hashers: &mut [ValueHasher]) {
 }
 
 /// Returns the error for a weight or offset column with nulls.
-pub(crate) fn role_error(role: &str, column: &str, nulls: u64, rows: u64) -> FitError {
+pub(crate) fn null_role_error(role: &str, column: &str, nulls: u64, rows: u64) -> FitError {
     FitError::Data(format!("{role} `{column}` has {nulls} nulls in {rows} rows; fill them or remove these rows in `prepare`"))
 }

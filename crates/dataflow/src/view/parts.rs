@@ -7,18 +7,18 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-use sheaf_job::Param;
+use sheaf_job::JobParam;
 use sheaf_learn::shard::FeatureKind;
 use sheaf_learn::target_transform::TargetTransform;
 
-use crate::features::Type;
-use crate::features::run::{self, Lowered, Typed};
-use crate::features::trace::Trail;
-use crate::view::{RowIds, Source, Test, View};
+use crate::features::FeatureType;
+use crate::features::run::{self, LoweredSteps, TypedOp};
+use crate::features::trace::FeatureLineage;
+use crate::view::{EncodingSpec, OutputSource, RowIds, RowPredicate};
 
 /// A separately cached part of an encoded shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ShardPart {
     /// The number of rows and the split boundaries.
     Frame,
     /// A column, by its position among the outputs.
@@ -37,63 +37,63 @@ pub enum Part {
 
 /// The portion of a cache key that determines which rows are included, and in what order.
 #[derive(Serialize)]
-struct Frame<'a> {
+struct RowLayoutKey<'a> {
     split: &'a crate::split::SplitRule,
-    filter: Option<(&'a str, &'a std::collections::BTreeMap<String, Param>)>,
+    filter: Option<(&'a str, &'a std::collections::BTreeMap<String, JobParam>)>,
     not_null: &'a [String],
 }
 
 /// The portion of a cache key that determines a column's values.
 #[derive(Serialize)]
-struct Made<'a> {
+struct ColumnKey<'a> {
     kind: &'a str,
     column: &'a str,
-    ops: Vec<Typed>,
-    reads: Vec<(&'a str, Type)>,
-    test: Option<&'a Test>,
-    filter: Option<(&'a str, &'a std::collections::BTreeMap<String, Param>)>,
+    ops: Vec<TypedOp>,
+    reads: Vec<(&'a str, FeatureType)>,
+    test: Option<&'a RowPredicate>,
+    filter: Option<(&'a str, &'a std::collections::BTreeMap<String, JobParam>)>,
     /// The held-out fold, which affects only cross-fitted columns.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_out: Option<u32>,
 }
 
-impl View {
+impl EncodingSpec {
     /// Returns the parts of the encoded shards, each with its cache key.
-    pub fn parts(&self) -> Vec<(Part, String)> {
-        let frame = self.frame();
-        let mut out = vec![(Part::Frame, text(&"frame"))];
-        let all = run::lower(&self.steps, &self.columns, &self.traced().1);
-        let trail = Trail::of(&self.steps);
+    pub fn parts(&self) -> Vec<(ShardPart, String)> {
+        let frame = self.row_layout_key();
+        let mut out = vec![(ShardPart::Frame, to_key(&"frame"))];
+        let all = run::lower(&self.steps, &self.columns, &self.trace_features().1);
+        let lineage = FeatureLineage::new(&self.steps);
         let outputs = self.outputs.iter().enumerate();
         let positions: HashMap<&String, usize> = self.columns.iter().map(|(name, _)| name).zip(0..).collect();
-        out.extend(
-            outputs.map(|(at, output)| (Part::Column(at), self.made(&all, &trail, &positions, &output.name, &output.source))),
-        );
+        out.extend(outputs.map(|(at, output)| {
+            (ShardPart::Column(at), self.column_key(&all, &lineage, &positions, &output.name, &output.source))
+        }));
         let target = self.target_transform.map_or("target", TargetTransform::name);
-        out.extend(self.target.as_ref().map(|t| (Part::Target, text(&(target, t)))));
-        out.extend(self.weight.as_ref().map(|w| (Part::Weight, text(&("weight", w)))));
-        out.extend(self.offset.as_ref().map(|o| (Part::Offset, text(&("offset", o)))));
-        out.extend(self.query.as_ref().map(|q| (Part::Query, text(&("query", q)))));
-        out.extend((self.row_ids != RowIds::Without).then(|| (Part::RowIds, text(&("ids", &self.row_ids)))));
-        out.into_iter().map(|(part, made)| (part, format!("{frame}{made}"))).collect()
+        out.extend(self.target.as_ref().map(|t| (ShardPart::Target, to_key(&(target, t)))));
+        out.extend(self.weight.as_ref().map(|w| (ShardPart::Weight, to_key(&("weight", w)))));
+        out.extend(self.offset.as_ref().map(|o| (ShardPart::Offset, to_key(&("offset", o)))));
+        out.extend(self.query.as_ref().map(|q| (ShardPart::Query, to_key(&("query", q)))));
+        out.extend((self.row_ids != RowIds::Without).then(|| (ShardPart::RowIds, to_key(&("ids", &self.row_ids)))));
+        out.into_iter().map(|(part, key)| (part, format!("{frame}{key}"))).collect()
     }
 
     /// Returns a view that produces only `parts`, for the same rows in the same order. The frame is always included.
     ///
     /// A view outputs either features or other transformed columns, never both, so omitting some does not change the
     /// others.
-    pub fn only(&self, parts: &[Part]) -> View {
-        let parts: BTreeSet<Part> = parts.iter().copied().collect();
+    pub fn select_parts(&self, parts: &[ShardPart]) -> EncodingSpec {
+        let parts: BTreeSet<ShardPart> = parts.iter().copied().collect();
         let wanted = |part| parts.contains(&part);
-        let outputs = self.outputs.iter().enumerate().filter(|(at, _)| wanted(Part::Column(*at)));
-        View {
+        let outputs = self.outputs.iter().enumerate().filter(|(at, _)| wanted(ShardPart::Column(*at)));
+        EncodingSpec {
             outputs: outputs.map(|(_, output)| output.clone()).collect(),
-            target: self.target.clone().filter(|_| wanted(Part::Target)),
-            weight: self.weight.clone().filter(|_| wanted(Part::Weight)),
-            offset: self.offset.clone().filter(|_| wanted(Part::Offset)),
-            query: self.query.clone().filter(|_| wanted(Part::Query)),
+            target: self.target.clone().filter(|_| wanted(ShardPart::Target)),
+            weight: self.weight.clone().filter(|_| wanted(ShardPart::Weight)),
+            offset: self.offset.clone().filter(|_| wanted(ShardPart::Offset)),
+            query: self.query.clone().filter(|_| wanted(ShardPart::Query)),
             row_ids: match self.row_ids {
-                RowIds::OfRows | RowIds::OfGroups(_) if !wanted(Part::RowIds) => RowIds::Without,
+                RowIds::OfRows | RowIds::OfGroups(_) if !wanted(ShardPart::RowIds) => RowIds::Without,
                 // ID columns also filter the rows, so they must be retained.
                 _ => self.row_ids.clone(),
             },
@@ -101,49 +101,56 @@ impl View {
         }
     }
 
-    fn frame(&self) -> String {
+    fn row_layout_key(&self) -> String {
         let not_null: &[String] = match &self.row_ids {
             RowIds::OfColumns(columns) => columns,
             _ => &[],
         };
         let filter = self.filter.as_deref().map(|f| (f, &self.params));
-        let frame = text(&Frame { split: &self.split, filter, not_null });
+        let frame = to_key(&RowLayoutKey { split: &self.split, filter, not_null });
         // Hash a long key, because every part's key repeats it and a split may list a thousand groups.
         if frame.len() > 1024 { format!("{:x}", Sha256::digest(frame)) } else { frame }
     }
 
-    fn made(&self, all: &Lowered, trail: &Trail<'_>, positions: &HashMap<&String, usize>, name: &str, source: &Source) -> String {
+    fn column_key(
+        &self,
+        all: &LoweredSteps,
+        lineage: &FeatureLineage<'_>,
+        positions: &HashMap<&String, usize>,
+        name: &str,
+        source: &OutputSource,
+    ) -> String {
         let (kind, column, test, filter) = match source {
-            Source::Feature => (kind_of(trail, name), name, None, None),
+            OutputSource::Feature => (feature_key_kind(lineage, name), name, None, None),
             // Hash it, because it may contain an entire model.
-            Source::Beside(beside) => return format!("beside {:x}", Sha256::digest(text(beside))),
-            Source::Number(column) => (NUMBER, column.as_str(), None, None),
-            Source::Text(column) => ("text", column.as_str(), None, None),
-            Source::Glimpse(column) => ("glimpse", column.as_str(), None, None),
+            OutputSource::Beside(beside) => return format!("beside {:x}", Sha256::digest(to_key(beside))),
+            OutputSource::Number(column) => (NUMBER, column.as_str(), None, None),
+            OutputSource::Text(column) => ("text", column.as_str(), None, None),
+            OutputSource::Glimpse(column) => ("glimpse", column.as_str(), None, None),
             // A tested predicate reads parameters, just as a filter does.
-            Source::Flag { test: test @ Test::True(_), filter } => {
+            OutputSource::Flag { test: test @ RowPredicate::True(_), filter } => {
                 ("flag", "", Some(test), Some((filter.as_deref().unwrap_or_default(), &self.params)))
             }
-            Source::Flag { test, filter } => ("flag", "", Some(test), filter.as_deref().map(|f| (f, &self.params))),
+            OutputSource::Flag { test, filter } => ("flag", "", Some(test), filter.as_deref().map(|f| (f, &self.params))),
         };
         let reads = match test {
-            Some(Test::Null(column) | Test::Outside { column, .. }) => Some(column.clone()),
-            Some(Test::Row | Test::True(_)) => None,
+            Some(RowPredicate::Null(column) | RowPredicate::Outside { column, .. }) => Some(column.clone()),
+            Some(RowPredicate::Row | RowPredicate::True(_)) => None,
             None => Some(column.to_owned()),
         };
-        let (ops, inputs) = all.only(reads);
+        let (ops, inputs) = all.dependencies_of(reads);
         // In the order of the view's columns.
         let inputs: BTreeSet<usize> = inputs.iter().filter_map(|name| positions.get(name).copied()).collect();
         let reads = inputs.into_iter().map(|at| (self.columns[at].0.as_str(), self.columns[at].1));
-        let held_out = self.held_out.filter(|_| run::tell_training_rows(&ops));
-        text(&Made { kind, column, ops, reads: reads.collect(), test, filter, held_out })
+        let held_out = self.held_out.filter(|_| run::has_cross_fitting(&ops));
+        to_key(&ColumnKey { kind, column, ops, reads: reads.collect(), test, filter, held_out })
     }
 }
 
 /// Returns the kind of a feature for its cache key. A numeric feature is stored before its trailing affine steps, so it
 /// shares a key with the unscaled column.
-fn kind_of(trail: &Trail<'_>, feature: &str) -> &'static str {
-    match trail.follow(feature).feature.kind {
+fn feature_key_kind(trail: &FeatureLineage<'_>, feature: &str) -> &'static str {
+    match trail.trace_feature(feature).feature.kind {
         FeatureKind::Numeric { .. } => NUMBER,
         FeatureKind::Slots { .. } | FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => "encoded",
     }
@@ -151,72 +158,72 @@ fn kind_of(trail: &Trail<'_>, feature: &str) -> &'static str {
 
 const NUMBER: &str = "number";
 
-fn text(value: &impl Serialize) -> String {
+fn to_key(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain data always serializes")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::features::{FittedStep, Op};
+    use crate::features::{FeatureOp, FittedStep};
     use crate::split::SplitRule;
-    use crate::view::Output;
+    use crate::view::EncodedOutput;
 
-    fn view(source: Source, steps: Vec<FittedStep>) -> View {
-        let outputs = ["x", "y"].map(|name| Output {
+    fn view(source: OutputSource, steps: Vec<FittedStep>) -> EncodingSpec {
+        let outputs = ["x", "y"].map(|name| EncodedOutput {
             name: name.into(),
             source: match &source {
-                Source::Feature => Source::Feature,
-                _ => Source::Number(name.into()),
+                OutputSource::Feature => OutputSource::Feature,
+                _ => OutputSource::Number(name.into()),
             },
         });
-        let columns = ["x", "y", "z"].map(|name| (name.to_owned(), Type::Float32));
-        View { steps, outputs: outputs.into(), ..View::of(columns.into()) }
+        let columns = ["x", "y", "z"].map(|name| (name.to_owned(), FeatureType::Float32));
+        EncodingSpec { steps, outputs: outputs.into(), ..EncodingSpec::new(columns.into()) }
     }
 
     fn standardized(column: &str) -> Vec<FittedStep> {
-        let affine = Op::Affine(sheaf_job::features::op::Affine { column: column.into(), shift: 1.0, scale: 2.0 });
+        let affine = FeatureOp::Affine(sheaf_job::features::op::AffineOp { column: column.into(), shift: 1.0, scale: 2.0 });
         vec![FittedStep { id: "s".into(), place: "features[0]".into(), ops: vec![affine] }]
     }
 
-    fn names(view: &View) -> Vec<String> {
+    fn names(view: &EncodingSpec) -> Vec<String> {
         view.parts().into_iter().map(|(_, name)| name).collect()
     }
 
     #[test]
-    fn a_standardised_feature_is_the_column_that_it_was_fitted_on() {
-        let raw = names(&view(Source::Number(String::new()), Vec::new()));
-        assert_eq!(names(&view(Source::Feature, standardized("x"))), raw);
-        let applied = names(&view(Source::Number(String::new()), standardized("x")));
+    fn standardized_feature_shares_the_raw_columns_key() {
+        let raw = names(&view(OutputSource::Number(String::new()), Vec::new()));
+        assert_eq!(names(&view(OutputSource::Feature, standardized("x"))), raw);
+        let applied = names(&view(OutputSource::Number(String::new()), standardized("x")));
         assert_ne!(applied[1], raw[1], "a number has every step applied");
         assert_eq!(applied[2], raw[2]);
     }
 
     #[test]
-    fn another_order_of_rows_is_another_part() {
-        let plain = view(Source::Feature, Vec::new());
-        let split = View {
+    fn row_layout_changes_every_key() {
+        let plain = view(OutputSource::Feature, Vec::new());
+        let split = EncodingSpec {
             split: SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 0, groups: Vec::new() },
             ..plain.clone()
         };
-        let filtered = View { filter: Some("x > 0".into()), ..plain.clone() };
-        let distinct = View { row_ids: RowIds::OfColumns(vec!["z".into()]), ..plain.clone() };
+        let filtered = EncodingSpec { filter: Some("x > 0".into()), ..plain.clone() };
+        let distinct = EncodingSpec { row_ids: RowIds::OfColumns(vec!["z".into()]), ..plain.clone() };
         for other in [split, filtered, distinct] {
             assert!(names(&plain).iter().zip(names(&other)).all(|(a, b)| *a != b), "{other:?}");
         }
     }
 
     #[test]
-    fn a_fold_that_is_held_out_changes_no_part() {
+    fn held_out_fold_does_not_change_keys() {
         let split = SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 5, groups: Vec::new() };
-        let whole = View { split, ..view(Source::Feature, Vec::new()) };
-        assert_eq!(names(&View { held_out: Some(3), ..whole.clone() }), names(&whole));
+        let whole = EncodingSpec { split, ..view(OutputSource::Feature, Vec::new()) };
+        assert_eq!(names(&EncodingSpec { held_out: Some(3), ..whole.clone() }), names(&whole));
     }
 
     #[test]
-    fn only_some_parts_are_made() {
-        let view = view(Source::Feature, standardized("y"));
-        let made = view.only(&[Part::Column(1)]);
+    fn selected_parts_keep_their_keys() {
+        let view = view(OutputSource::Feature, standardized("y"));
+        let made = view.select_parts(&[ShardPart::Column(1)]);
         assert_eq!(made.outputs.iter().map(|o| o.name.as_str()).collect::<Vec<_>>(), ["y"]);
         assert_eq!(names(&made)[1], names(&view)[2]);
         assert_eq!(made.inputs(), ["y"]);

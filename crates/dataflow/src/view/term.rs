@@ -9,19 +9,19 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
-use sheaf_job::Param;
+use sheaf_job::JobParam;
 
-use crate::features::expression::{self, Compiled};
-use crate::features::kinds::{cast_to, numbers};
-use crate::features::{FitError, Type};
-use crate::score::{CompiledScorer, Scorer};
+use crate::features::column_types::{cast_to, to_f64};
+use crate::features::expression::{self, CompiledExpression};
+use crate::features::{FeatureType, FitError};
+use crate::score::{CompiledScorer, ScorerSpec};
 use crate::target::TargetSpec;
-use crate::view::reading;
+use crate::view::column_reader;
 
 /// The source of a column that a term refers to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Input {
+pub(crate) enum TermInput {
     /// A prepared column.
     Column(String),
     /// Whether the row belongs to the positive class.
@@ -35,41 +35,41 @@ pub(crate) enum Input {
 
 /// A term, with everything needed to evaluate it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Term {
+pub struct MetricTerm {
     pub(crate) sql: String,
-    pub(crate) reads: Vec<(String, Type, Input)>,
-    pub(crate) params: BTreeMap<String, Param>,
+    pub(crate) reads: Vec<(String, FeatureType, TermInput)>,
+    pub(crate) params: BTreeMap<String, JobParam>,
     pub(crate) is_positive: bool,
     pub(crate) target: Option<TargetSpec>,
-    pub(crate) scorer: Option<Scorer>,
+    pub(crate) scorer: Option<ScorerSpec>,
 }
 
-impl Term {
-    pub(crate) fn reads(&self, input: &Input) -> bool {
+impl MetricTerm {
+    pub(crate) fn reads(&self, input: &TermInput) -> bool {
         self.reads.iter().any(|(.., own)| own == input)
     }
 
     pub(crate) fn inputs(&self) -> Vec<String> {
-        let own = self.reads.iter().filter_map(|(.., input)| if let Input::Column(name) = input { Some(name) } else { None });
+        let own = self.reads.iter().filter_map(|(.., input)| if let TermInput::Column(name) = input { Some(name) } else { None });
         let target = self.target.iter().map(|target| &target.column);
-        own.chain(target).cloned().chain(self.scorer.iter().flat_map(Scorer::inputs)).collect()
+        own.chain(target).cloned().chain(self.scorer.iter().flat_map(ScorerSpec::inputs)).collect()
     }
 
     pub(crate) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledTerm, FitError> {
-        let columns: Vec<(String, Type)> = self.reads.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
+        let columns: Vec<(String, FeatureType)> = self.reads.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
         let sql = format!("CAST(({}) AS DOUBLE)", self.sql);
         Ok(CompiledTerm {
-            expression: expression::compile(session, "evaluate.metrics", &sql, &columns, &self.params, Type::Float64)?,
+            expression: expression::compile(session, "evaluate.metrics", &sql, &columns, &self.params, FeatureType::Float64)?,
             scorer: self.scorer.as_ref().map(|scorer| scorer.compile(Arc::clone(prepared), session)).transpose()?,
-            term: Term { scorer: None, ..self.clone() },
+            term: MetricTerm { scorer: None, ..self.clone() },
         })
     }
 }
 
 /// A compiled [`MetricTerm`].
 pub(crate) struct CompiledTerm {
-    term: Term,
-    expression: Compiled,
+    term: MetricTerm,
+    expression: CompiledExpression,
     scorer: Option<CompiledScorer>,
 }
 
@@ -77,16 +77,16 @@ impl CompiledTerm {
     /// Evaluates the term for every row. Nulls become NaN.
     pub fn values(&self, batch: &RecordBatch) -> Result<Vec<f64>, FitError> {
         let scores = self.scorer.as_ref().map(|scorer| scorer.score(batch)).transpose()?;
-        let column = |name: &str, ty: Type| reading(batch.schema_ref(), name, Some(ty))?.read(batch);
-        let array = |(name, ty, input): &(String, Type, Input)| -> Result<ArrayRef, FitError> {
+        let column = |name: &str, ty: FeatureType| column_reader(batch.schema_ref(), name, Some(ty))?.read(batch);
+        let array = |(name, ty, input): &(String, FeatureType, TermInput)| -> Result<ArrayRef, FitError> {
             let absent = || FitError::Data(format!("`{}` reads `{name}`, which this model does not have", self.term.sql));
             match input {
-                Input::Column(name) => column(name, *ty),
-                Input::Decision => Ok(Arc::new(BooleanArray::from(vec![self.term.is_positive; batch.num_rows()]))),
-                Input::Score => {
+                TermInput::Column(name) => column(name, *ty),
+                TermInput::Decision => Ok(Arc::new(BooleanArray::from(vec![self.term.is_positive; batch.num_rows()]))),
+                TermInput::Score => {
                     cast_to(name, scores.as_ref().and_then(|scores| scores.column_by_name(name)).ok_or_else(absent)?, *ty)
                 }
-                Input::Class => {
+                TermInput::Class => {
                     let target = self.term.target.as_ref().ok_or_else(absent)?;
                     let classes = target.read(&column(&target.column, target.data_type)?)?;
                     Ok(Arc::new(classes.into_iter().map(|class| Some(class == 1.0)).collect::<BooleanArray>()))
@@ -94,6 +94,6 @@ impl CompiledTerm {
             }
         };
         let arrays = self.term.reads.iter().map(array).collect::<Result<_, _>>()?;
-        Ok(numbers(&self.expression.evaluate(arrays, batch.num_rows())?, Type::Float64))
+        Ok(to_f64(&self.expression.evaluate(arrays, batch.num_rows())?, FeatureType::Float64))
     }
 }

@@ -7,16 +7,16 @@ use sheaf_learn::statistics::examples::ExamplesOutput;
 use sheaf_learn::statistics::vocabulary::VocabularyValue;
 
 use super::{ROWS, batch};
-use crate::fitting::{job, measure, shards};
+use crate::fitting::{job, run_request, shards};
 
 /// Returns the validation errors of a job's checks, which must all apply to the prepared rows.
-pub fn wrong_checks(job: &Job) -> Vec<String> {
-    let errors = checks::Planned::new(job, &checks::groups(job)[0], &batch().schema()).err().unwrap_or_default();
+pub fn check_errors(job: &Job) -> Vec<String> {
+    let errors = checks::PlannedChecks::new(job, &checks::group_checks(job)[0], &batch().schema()).err().unwrap_or_default();
     errors.iter().map(|error| error.to_string()).collect()
 }
 
 #[test]
-fn checks_count_what_breaks_them() {
+fn checks_count_violations() {
     let parts = json!({"checks": [
         {"name": "filled", "rule": {"not_null": {"columns": ["amount", "age"]}}},
         {"name": "young", "severity": "warn", "where": "member", "rule": {"range": {"columns": ["age"], "min": 0.0, "max": 40.0}}},
@@ -30,18 +30,18 @@ fn checks_count_what_breaks_them() {
     ], "params": {"n": {"int": 10}}});
     let job = job(parts);
     let batch = batch();
-    let groups = checks::groups(&job);
+    let groups = checks::group_checks(&job);
     assert_eq!(groups.len(), 1);
-    let planned = checks::Planned::new(&job, &groups[0], &batch.schema()).unwrap();
+    let planned = checks::PlannedChecks::new(&job, &groups[0], &batch.schema()).unwrap();
     let requests = planned.requests();
     assert_eq!(
         requests.iter().map(|r| r.label.as_str()).collect::<Vec<_>>(),
         ["check rows", "check unique id", "check unique merchant, age"]
     );
     let prepared = shards(&batch, 64);
-    let results: Vec<Value> = requests.iter().map(|r| measure(r, &prepared).unwrap()).collect();
-    let judged = planned.judge(&results).unwrap();
-    let found: Vec<(&str, bool, u64, u64, &str)> = judged
+    let results: Vec<Value> = requests.iter().map(|r| run_request(r, &prepared).unwrap()).collect();
+    let evaluated = planned.evaluate(&results).unwrap();
+    let found: Vec<(&str, bool, u64, u64, &str)> = evaluated
         .iter()
         .map(|j| (j.outcome.name.as_str(), j.outcome.passed, j.outcome.violations, j.outcome.rows, j.outcome.message.as_str()))
         .collect();
@@ -55,19 +55,19 @@ fn checks_count_what_breaks_them() {
             ("filled", false, 58, 400, "`amount` has 58 nulls in 400 rows"),
             ("young", false, old, 134, format!("`age` is not between 0 and 40 in {old} of 134 rows").as_str()),
             ("ids", true, 0, 400, "passed on 400 rows"),
-            ("merchants", false, 70, 80, "`merchant`, `age` repeats in 70 of 80 rows"),
+            ("merchants", false, 70, 80, "duplicate values of `merchant`, `age` in 70 of 80 rows"),
             ("size", false, 1, 400, "400 rows, which is not at least 1000"),
             ("mostly", false, 58, 400, "`amount` is null in 14.500 % of 400 rows, more than 10 %"),
             ("rarely", true, 0, 400, "passed on 400 rows"),
-            ("ages", false, grown, 400, format!("`age` is none of 0, 1, 2, 3 in {grown} of 400 rows").as_str()),
+            ("ages", false, grown, 400, format!("`age` is not one of 0, 1, 2, 3 in {grown} of 400 rows").as_str()),
             ("condition", false, neither, 400, format!("`age < $n OR member` is false in {neither} of 400 rows").as_str()),
         ]
     );
     // The examples are the first violating rows, with the checked columns first.
     let look = |at: usize| -> ExamplesOutput {
-        serde_json::from_value(measure(&planned.look(&judged[at]).unwrap(), &prepared).unwrap()).unwrap()
+        serde_json::from_value(run_request(&planned.examples_request(&evaluated[at]).unwrap(), &prepared).unwrap()).unwrap()
     };
-    assert!(planned.look(&judged[2]).is_none() && planned.look(&judged[4]).is_none());
+    assert!(planned.examples_request(&evaluated[2]).is_none() && planned.examples_request(&evaluated[4]).is_none());
     let text = |value: &Option<VocabularyValue>| value.as_ref().map(|value| String::from_utf8(value.0.clone()).unwrap());
     let old = look(1);
     assert_eq!((old.columns[0].as_str(), old.rows.len()), ("age", 10));
@@ -90,15 +90,20 @@ fn checks_are_validated() {
         {"name": "g", "rule": {"banana": {}}},
     ]});
     assert_eq!(
-        wrong_checks(&job(parts)),
+        check_errors(&job(parts)),
         [
             "checks[0].not_null: column `agee` not found\n  hint: did you mean `age`?",
-            "checks[1].range: `min` is above `max`\n  hint: change places",
-            "checks[1].range: column `city` is utf8; this check takes numbers\n  hint: cast it in `prepare`, or remove it from the check",
-            "checks[2].where: `age` is int64, not a condition\n  hint: write a comparison, for example amount > 0",
-            "checks[3].regex: `(a` is no pattern: unclosed group\n  hint: put a backslash before signs that mean themselves",
-            "checks[4].in_set: column `age` is int64, and not all of these values are\n  hint: write values of its type",
-            "checks[5].sql: `age + 1` is int64, not a condition\n  hint: write a comparison, for example amount > 0",
+            "checks[1].range: `min` is greater than `max`\n  hint: swap the two values",
+            "checks[1].range: column `city` is utf8, but this check requires numeric columns\n  hint: cast it in \
+             `prepare`, or remove it from the check",
+            "checks[2].where: `age` has type int64, but a boolean condition is required\n  hint: write a comparison, for \
+             example amount > 0",
+            "checks[3].regex: `(a` is not a valid regular expression: unclosed group\n  hint: escape special characters \
+             with a backslash to match them literally",
+            "checks[4].in_set: column `age` is int64, but some of the accepted values have a different type\n  hint: use \
+             values of the column's type",
+            "checks[5].sql: `age + 1` has type int64, but a boolean condition is required\n  hint: write a comparison, \
+             for example amount > 0",
             "checks[6].banana: `banana` is not a kind of check",
         ]
     );

@@ -6,32 +6,32 @@ use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde_json::{Value, json};
 use sheaf_dataflow::features::FitError;
-use sheaf_dataflow::pipeline::{FitRequest, Fitting, Pipeline};
+use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::session::create_session;
-use sheaf_dataflow::stores::{StoreOptions, Stores};
-use sheaf_dataflow::view::View;
+use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::shard::EncodedShard;
+use sheaf_sql::session::create_session;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 /// Returns a minimal job with the top-level keys of `parts` added.
 pub fn job(parts: Value) -> Job {
-    let mut whole = json!({"version": 1, "name": "test", "seed": 7, "tables": []});
-    let whole_object = whole.as_object_mut().unwrap();
+    let mut document = json!({"version": 1, "name": "test", "seed": 7, "tables": []});
+    let fields = document.as_object_mut().unwrap();
     for (key, value) in parts.as_object().unwrap() {
-        whole_object.insert(key.clone(), value.clone());
+        fields.insert(key.clone(), value.clone());
     }
-    let steps = whole.get_mut("features").and_then(Value::as_array_mut);
+    let steps = document.get_mut("features").and_then(Value::as_array_mut);
     for (i, step) in steps.into_iter().flatten().enumerate() {
         *step = json!({"id": format!("s{i}"), "kind": step.clone()});
     }
-    serde_json::from_value(whole).unwrap()
+    serde_json::from_value(document).unwrap()
 }
 
 /// Returns a session configured like a worker's.
 pub fn session() -> SessionContext {
-    create_session(&Stores::new(StoreOptions::default()).unwrap(), 0)
+    create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0)
 }
 
 /// Splits `batch` into shards of `shard_rows` rows.
@@ -46,13 +46,13 @@ pub fn shards(batch: &RecordBatch, shard_rows: usize) -> Vec<PreparedShard> {
 }
 
 /// Encodes all shards with `view`.
-pub fn encode(view: &View, shards: &[PreparedShard]) -> Result<Vec<EncodedShard>, FitError> {
+pub fn encode(view: &EncodingSpec, shards: &[PreparedShard]) -> Result<Vec<EncodedShard>, FitError> {
     let compiled = view.compile(shards[0].batch.schema(), &session())?;
     shards.iter().map(|s| compiled.encode(s)).collect()
 }
 
 /// Runs a fit request over `shards` and returns its result.
-pub fn measure(request: &FitRequest, shards: &[PreparedShard]) -> Result<Value, FitError> {
+pub fn run_request(request: &FitRequest, shards: &[PreparedShard]) -> Result<Value, FitError> {
     // Round-trip the request through JSON, as when it is sent to a worker.
     let text = serde_json::to_string(request).unwrap();
     let request: FitRequest = serde_json::from_str(&text).unwrap();
@@ -72,13 +72,13 @@ pub fn measure(request: &FitRequest, shards: &[PreparedShard]) -> Result<Value, 
 }
 
 /// Fits a job's features on a batch. Returns the pipeline, the warnings and the labels of the requests.
-pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(Pipeline, Vec<String>, Vec<String>), FitError> {
+pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(FeaturePipeline, Vec<String>, Vec<String>), FitError> {
     let shards = shards(batch, shard_rows);
-    let mut fitting = Fitting::new(job, &batch.schema()).map_err(|e| FitError::Job(e[0].clone()))?;
+    let mut fitting = PipelineFitter::new(job, &batch.schema()).map_err(|e| FitError::Job(e[0].clone()))?;
     let mut labels = Vec::new();
     while let Some(request) = fitting.request()? {
         labels.push(request.label.clone());
-        fitting.supply(measure(&request, &shards)?)?;
+        fitting.supply(run_request(&request, &shards)?)?;
     }
     let warnings = fitting.warnings().to_vec();
     Ok((fitting.pipeline(), warnings, labels))
@@ -86,7 +86,7 @@ pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(Pipelin
 
 /// Returns the messages of all static validation errors.
 pub fn errors(job: &Job, batch: &RecordBatch) -> Vec<String> {
-    match Fitting::new(job, &batch.schema()) {
+    match PipelineFitter::new(job, &batch.schema()) {
         Ok(_) => Vec::new(),
         Err(errors) => errors.iter().map(|e| e.to_string()).collect(),
     }

@@ -9,18 +9,18 @@ use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, StringArray}
 use arrow::record_batch::RecordBatch;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::view::{CompiledView, View};
+use sheaf_dataflow::view::{CompiledView, EncodingSpec};
 use sheaf_job::Job;
 use sheaf_job::features::STEPS;
-use sheaf_job::file::{Overrides, Source, read, render};
-use sheaf_learn::model::affine;
-use sheaf_learn::shard::Column;
+use sheaf_job::file::{JobOverrides, JobSource, read, render};
+use sheaf_learn::model::feature_shifts_and_scales;
+use sheaf_learn::shard::EncodedColumn;
 
-use super::{batches, each};
+use super::{batches, check_each};
 use crate::fitting::{fit, session};
 
 /// Returns a job that applies `step` to suitable columns.
-fn job_of(step: &str) -> Job {
+fn job_for_step(step: &str) -> Job {
     let (columns, keys) = match step {
         "binarize" | "impute" | "interaction" | "keep" | "normalize" | "polynomial" => ("a, b", "columns: [a, b]"),
         "max_abs" | "min_max" | "power" | "quantile_bins" | "robust" | "standardize" | "drop" => ("a, b", "columns: a"),
@@ -51,8 +51,8 @@ features:
 train: {{algorithm: {algorithm}}}
 "
     );
-    let source = Source { name: "job.yaml".into(), text };
-    read(&source, &Overrides::default()).unwrap_or_else(|errors| panic!("{}", render(&source, &errors, false))).job
+    let source = JobSource { name: "job.yaml".into(), text };
+    read(&source, &JobOverrides::default()).unwrap_or_else(|errors| panic!("{}", render(&source, &errors, false))).job
 }
 
 /// Returns `rows` rows whose features have `values` distinct values. The first `training` rows are in the train split.
@@ -74,27 +74,27 @@ fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
 /// Returns each row's feature indices and the bit patterns of their values.
 fn features(view: &CompiledView, batch: &RecordBatch) -> Vec<Vec<(u32, u64)>> {
     let shard = view.encode(&PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; batch.num_rows()] }).unwrap();
-    let cells = |column: &Column, row: usize| match (column, column.number(row)) {
-        (Column::Code(codes), _) => vec![(codes[row], 1.0_f64.to_bits())],
+    let cells = |column: &EncodedColumn, row: usize| match (column, column.number(row)) {
+        (EncodedColumn::Code(codes), _) => vec![(codes[row], 1.0_f64.to_bits())],
         (_, Some(number)) => vec![(0, number.to_bits())],
         _ => column.entries(row).into_iter().map(|(slot, value)| (slot, f64::from(value).to_bits())).collect(),
     };
     (0..shard.rows).map(|row| shard.columns.iter().flat_map(|column| cells(column, row)).collect()).collect()
 }
 
-fn are_numbers(rows: &[Vec<(u32, u64)>]) -> bool {
+fn are_finite(rows: &[Vec<(u32, u64)>]) -> bool {
     rows.iter().flatten().all(|(_, bits)| f64::from_bits(*bits).is_finite())
 }
 
 #[test]
 fn seen_and_unseen_values_have_the_same_features_in_any_batch() {
     let (training, later, session) = (table(100, 7, 90), table(8_200, 13, 0), session());
-    each(STEPS.iter().map(|step| step.name), |step| {
-        let (pipeline, _, _) = fit(&job_of(step), &training, 64).unwrap();
-        let view = View::scoring(&pipeline).compile(later.schema(), &session).unwrap();
+    check_each(STEPS.iter().map(|step| step.name), |step| {
+        let (pipeline, _, _) = fit(&job_for_step(step), &training, 64).unwrap();
+        let view = EncodingSpec::scoring(&pipeline).compile(later.schema(), &session).unwrap();
         let whole = features(&view, &later);
         // Ordinal encoding has no code for an unseen category, so it is missing.
-        assert_eq!(are_numbers(&whole), step != "ordinal", "{step}: {:?}", &whole[..13]);
+        assert_eq!(are_finite(&whole), step != "ordinal", "{step}: {:?}", &whole[..13]);
         for (start, rows) in batches() {
             assert!(features(&view, &later.slice(start, rows)) == whole[start..start + rows], "{step}: {rows} rows from {start}");
         }
@@ -102,15 +102,16 @@ fn seen_and_unseen_values_have_the_same_features_in_any_batch() {
 }
 
 /// Fits every step on constant columns with `training` training rows, and asserts finite features or a data error.
-fn assert_answered(training: usize) {
+fn assert_finite_or_data_error(training: usize) {
     let (batch, session) = (table(40, 1, training), session());
-    each(STEPS.iter().map(|step| step.name), |step| match fit(&job_of(step), &batch, 16) {
+    check_each(STEPS.iter().map(|step| step.name), |step| match fit(&job_for_step(step), &batch, 16) {
         Ok((pipeline, _, _)) => {
-            let (shifts, scales) = affine(&pipeline.schema);
+            let (shifts, scales) = feature_shifts_and_scales(&pipeline.schema);
             assert!(shifts.iter().chain(&scales).all(|x| x.is_finite()), "{step}: {shifts:?} {scales:?}");
             // JSON has no NaN, so check that the stored form can be read back.
-            let view: View = serde_json::from_str(&serde_json::to_string(&View::scoring(&pipeline)).unwrap()).unwrap();
-            assert!(are_numbers(&features(&view.compile(batch.schema(), &session).unwrap(), &batch)), "{step}");
+            let view: EncodingSpec =
+                serde_json::from_str(&serde_json::to_string(&EncodingSpec::scoring(&pipeline)).unwrap()).unwrap();
+            assert!(are_finite(&features(&view.compile(batch.schema(), &session).unwrap(), &batch)), "{step}");
         }
         Err(error) => assert!(training < 2 && matches!(error, FitError::Data(_)), "{step}: {error}"),
     });
@@ -118,15 +119,15 @@ fn assert_answered(training: usize) {
 
 #[test]
 fn constant_columns_become_numbers() {
-    assert_answered(30);
+    assert_finite_or_data_error(30);
 }
 
 #[test]
-fn one_training_row_is_answered() {
-    assert_answered(1);
+fn one_training_row_is_handled() {
+    assert_finite_or_data_error(1);
 }
 
 #[test]
-fn no_training_row_is_answered() {
-    assert_answered(0);
+fn no_training_rows_are_handled() {
+    assert_finite_or_data_error(0);
 }

@@ -13,29 +13,29 @@ use futures::TryStreamExt;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use serde_json::{Value, json};
-use sheaf_dataflow::dataset::{Counted, Dataset};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::plan::{self, Needs, Planned};
+use sheaf_dataflow::dataset::{CountOutcome, Dataset};
+use sheaf_dataflow::plan::{self, DatasetPlan, RequiredPass};
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::reader::Reader;
+use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink;
-use sheaf_dataflow::stores::{StoreOptions, Stores};
 use sheaf_job::Job;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
 /// 2026-11-01T12:34:56Z.
 pub const NOW_NS: i64 = 1_793_536_496_000_000_000;
 
 /// A temporary directory, and stores that are confined to it.
-pub struct Folder {
+pub struct TestDirectory {
     pub dir: tempfile::TempDir,
-    pub stores: Stores,
+    pub stores: StoreRegistry,
 }
 
-impl Folder {
+impl TestDirectory {
     pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions { local_roots: vec![dir.path().to_owned()], ..StoreOptions::default() };
-        Self { stores: Stores::new(options).unwrap(), dir }
+        Self { stores: StoreRegistry::new(options).unwrap(), dir }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -85,7 +85,7 @@ pub fn write_parquet(path: &Path, batch: &RecordBatch, group_rows: usize) {
 }
 
 /// Writes a directory of seven files with uneven row groups, and returns the number of rows.
-pub fn write_table(folder: &Folder, name: &str) -> i64 {
+pub fn write_table(folder: &TestDirectory, name: &str) -> i64 {
     let files = [(700, 200), (1, 10), (1300, 333), (2048, 512), (97, 97), (3000, 1999), (10_000, 9000)];
     let mut start = 0;
     for (i, (count, group)) in files.into_iter().enumerate() {
@@ -97,37 +97,41 @@ pub fn write_table(folder: &Folder, name: &str) -> i64 {
 }
 
 /// Plans a job and runs its required passes, so that shards can be read.
-pub async fn ready(folder: &Folder, job: &Job) -> Dataset {
+pub async fn prepare_dataset(folder: &TestDirectory, job: &Job) -> Dataset {
     let planned = plan::plan(job, &folder.stores, NOW_NS).await.unwrap();
-    meet(planned, &folder.stores, &folder.location("area")).await.unwrap()
+    run_required_pass(planned, &folder.stores, &folder.location("area")).await.unwrap()
 }
 
 /// Runs the counting or materialization pass that `planned` requires.
-pub async fn meet(planned: Planned, stores: &Stores, area: &str) -> Result<Dataset, DataError> {
+pub async fn run_required_pass(planned: DatasetPlan, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
     match planned.needs {
-        Needs::Nothing => Ok(planned.dataset),
-        Needs::Materialise => sink::materialise(&planned.dataset, stores, area).await,
-        Needs::Query => planned.materialise_here(stores, area).await,
-        Needs::Count => {
-            let reader = Reader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;
+        RequiredPass::Nothing => Ok(planned.dataset),
+        RequiredPass::Materialise => sink::materialize(&planned.dataset, stores, area).await,
+        RequiredPass::Query => planned.materialize_locally(stores, area).await,
+        RequiredPass::Count => {
+            let reader = ShardReader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;
             let mut counts = Vec::new();
             for unit in 0..planned.dataset.units() {
-                counts.push(reader.count(unit).await?);
+                counts.push(reader.count_unit_rows(unit).await?);
             }
             match planned.dataset.with_counts(counts) {
-                Counted::Ready(dataset) => Ok(dataset),
-                Counted::Materialise(dataset) => sink::materialise(&dataset, stores, area).await,
+                CountOutcome::Ready(dataset) => Ok(dataset),
+                CountOutcome::Materialize(dataset) => sink::materialize(&dataset, stores, area).await,
             }
         }
     }
 }
 
-pub async fn read(dataset: &Dataset, stores: &Stores, range: std::ops::Range<u32>) -> Result<Vec<PreparedShard>, DataError> {
-    let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
+pub async fn read(
+    dataset: &Dataset,
+    stores: &StoreRegistry,
+    range: std::ops::Range<u32>,
+) -> Result<Vec<PreparedShard>, DataError> {
+    let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
     reader.shards(range).try_collect().await
 }
 
-pub async fn read_all(dataset: &Dataset, stores: &Stores) -> Vec<PreparedShard> {
+pub async fn read_all(dataset: &Dataset, stores: &StoreRegistry) -> Vec<PreparedShard> {
     read(dataset, stores, 0..dataset.shards()).await.unwrap()
 }
 
@@ -137,12 +141,12 @@ pub fn concat(shards: &[PreparedShard]) -> RecordBatch {
     concat_batches(&batches[0].schema(), &batches).unwrap()
 }
 
-pub fn ids(shards: &[PreparedShard]) -> Vec<u128> {
+pub fn row_ids_of(shards: &[PreparedShard]) -> Vec<u128> {
     shards.iter().flat_map(|s| s.row_ids.clone()).collect()
 }
 
 /// Returns the error from planning a job, and panics if planning succeeds.
-pub async fn plan_error(folder: &Folder, job: &Job) -> DataError {
+pub async fn plan_error(folder: &TestDirectory, job: &Job) -> DataError {
     match plan::plan(job, &folder.stores, NOW_NS).await {
         Ok(planned) => panic!("planned: {}", planned.explain),
         Err(e) => e,

@@ -4,14 +4,14 @@
 //! account takeover (a few large online purchases from an unusual device). Their positions are a function of the seed
 //! and the block, so each row can be generated independently.
 
-use super::super::draw::{Keys, below};
+use super::super::sampling::{RandomStreams, uniform_index};
 
 /// Number of rows in a block.
-pub const BLOCK: u64 = 2_048;
+pub const BLOCK_ROWS: u64 = 2_048;
 
 /// Type of attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum AttackKind {
     /// Card testing: many tiny payments in quick succession.
     Testing,
     /// Account takeover: a few large payments, spread over the block.
@@ -20,9 +20,9 @@ pub enum Kind {
 
 /// One attack on one card.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Attack {
+pub struct CardAttack {
     /// Type of the attack.
-    pub kind: Kind,
+    pub kind: AttackKind,
     /// Index of the attacked card.
     pub card: u64,
     /// Popularity rank of the merchant used for card testing.
@@ -32,7 +32,7 @@ pub struct Attack {
     length: u64,
 }
 
-impl Attack {
+impl CardAttack {
     /// Returns the index of the attack's payment at row `offset` of the block, or `None` if that row is not part of the
     /// attack.
     pub fn payment(&self, offset: u64) -> Option<u64> {
@@ -42,37 +42,37 @@ impl Attack {
 }
 
 /// Generates the attacks of each block.
-pub struct Attacks {
-    keys: Keys<6>,
+pub struct AttackGenerator {
+    keys: RandomStreams<6>,
     cards: u64,
 }
 
-impl Attacks {
+impl AttackGenerator {
     /// Creates a generator for attacks on `cards` cards.
     pub fn new(seed: u64, cards: u64) -> Self {
-        Self { keys: Keys::new(seed, "generate card-fraud attack"), cards }
+        Self { keys: RandomStreams::new(seed, "generate card-fraud attack"), cards }
     }
 
     /// Returns the attacks in a block. About 0.04% of all rows are card testing, and about 0.02% are takeovers.
-    pub fn of_block(&self, block: u64) -> [Option<Attack>; 2] {
+    pub fn in_block(&self, block: u64) -> [Option<CardAttack>; 2] {
         let draws = self.keys.at(block);
-        let attack = |slot: usize, chance: f64, kind: Kind, stride: u64, (least, span): (u64, u64)| {
+        let attack = |slot: usize, chance: f64, kind: AttackKind, stride: u64, (min_length, span): (u64, u64)| {
             let (happens, card) = draws.pair(slot);
             let (first, length) = draws.pair(slot + 1);
             let (rank, _) = draws.pair(slot + 2);
             (happens < chance).then(|| {
-                let length = least + below(span, length);
-                Attack {
+                let length = min_length + uniform_index(span, length);
+                CardAttack {
                     kind,
-                    card: below(self.cards, card),
-                    merchant_rank: 40 + below(200, rank),
-                    first: below(BLOCK - stride * length, first),
+                    card: uniform_index(self.cards, card),
+                    merchant_rank: 40 + uniform_index(200, rank),
+                    first: uniform_index(BLOCK_ROWS - stride * length, first),
                     stride,
                     length,
                 }
             })
         };
-        [attack(0, 0.10, Kind::Testing, 2, (4, 9)), attack(3, 0.12, Kind::Takeover, 181, (2, 4))]
+        [attack(0, 0.10, AttackKind::Testing, 2, (4, 9)), attack(3, 0.12, AttackKind::Takeover, 181, (2, 4))]
     }
 }
 
@@ -82,17 +82,17 @@ mod tests {
 
     #[test]
     fn attacks_stay_in_their_block_and_have_their_length() {
-        let attacks = Attacks::new(3, 1_000);
+        let attacks = AttackGenerator::new(3, 1_000);
         let mut rows = [0_u64; 2];
         for block in 0..2_000 {
-            for (kind, attack) in attacks.of_block(block).into_iter().enumerate() {
+            for (kind, attack) in attacks.in_block(block).into_iter().enumerate() {
                 let Some(attack) = attack else { continue };
-                let members: Vec<u64> = (0..BLOCK).filter_map(|offset| attack.payment(offset)).collect();
+                let members: Vec<u64> = (0..BLOCK_ROWS).filter_map(|offset| attack.payment(offset)).collect();
                 assert_eq!(members, (0..attack.length).collect::<Vec<_>>());
                 rows[kind] += attack.length;
             }
         }
-        let share = |n: u64| n as f64 / (2_000 * BLOCK) as f64;
+        let share = |n: u64| n as f64 / (2_000 * BLOCK_ROWS) as f64;
         assert!((0.0003..0.0005).contains(&share(rows[0])), "{}", share(rows[0]));
         assert!((0.00015..0.00025).contains(&share(rows[1])), "{}", share(rows[1]));
     }

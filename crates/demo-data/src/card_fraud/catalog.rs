@@ -3,7 +3,7 @@
 //! This module contains only constants. The parent module samples from them.
 
 /// One merchant category.
-pub struct Category {
+pub struct MerchantCategory {
     /// Value of the `category` column.
     pub name: &'static str,
     /// Fraction of transactions; the fractions sum to 1.
@@ -30,12 +30,12 @@ pub const DIGITAL_GOODS: usize = 10;
 /// Categories used in account takeovers, whose goods are easy to resell.
 pub const RESOLD: [usize; 4] = [4, 5, 7, 11];
 
-const fn category(name: &'static str, share: f64, (mean, spread): (f64, f64), risk: f64, channels: [f64; 4]) -> Category {
-    Category { name, share, mean, spread, risk, channels }
+const fn category(name: &'static str, share: f64, (mean, spread): (f64, f64), risk: f64, channels: [f64; 4]) -> MerchantCategory {
+    MerchantCategory { name, share, mean, spread, risk, channels }
 }
 
 /// All categories.
-pub const CATEGORIES: [Category; 12] = [
+pub const CATEGORIES: [MerchantCategory; 12] = [
     category("grocery", 0.25, (3.4, 0.70), -0.6, [0.35, 0.50, 0.12, 0.03]),
     category("restaurant", 0.16, (3.1, 0.60), -0.5, [0.40, 0.45, 0.10, 0.05]),
     category("fuel", 0.09, (3.7, 0.45), -0.3, [0.50, 0.40, 0.02, 0.08]),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn indices_name_what_they_say() {
+    fn index_constants_match_their_names() {
         assert_eq!((CHANNELS[ONLINE], CHANNELS[SWIPE]), ("online", "swipe"));
         assert_eq!(CATEGORIES[DIGITAL_GOODS].name, "digital_goods");
         assert_eq!(RESOLD.map(|c| CATEGORIES[c].name), ["marketplace", "electronics", "travel", "jewellery"]);

@@ -3,14 +3,14 @@
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 
-use super::super::arrays::{self, floats, floats_or_null, ints, ints_or_null, longs, moments, texts, truths};
-use super::{CATEGORIES, CHANNELS, COUNTRIES, Row};
+use super::super::arrays::{self, booleans, floats, floats_or_null, ints, ints_or_null, longs, strings, timestamps};
+use super::{CATEGORIES, CHANNELS, COUNTRIES, CardTransaction};
 
 /// Returns the schema: 15 columns, of which four are nullable.
 pub fn schema() -> SchemaRef {
     arrays::schema(&[
         ("transaction_id", DataType::Int64, false),
-        ("at", arrays::moment(), false),
+        ("at", arrays::timestamp_type(), false),
         ("card_id", DataType::Int64, false),
         ("customer_age", DataType::Int32, true),
         ("merchant_id", DataType::Int64, false),
@@ -28,23 +28,23 @@ pub fn schema() -> SchemaRef {
 }
 
 /// Converts transactions to a record batch with [`schema`].
-pub fn batch(rows: &[Row]) -> anyhow::Result<RecordBatch> {
+pub fn batch(rows: &[CardTransaction]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
-        moments(rows.iter().map(|r| r.at_us)),
+        timestamps(rows.iter().map(|r| r.at_us)),
         longs(rows.iter().map(|r| 400_000 + r.card as i64)),
         ints_or_null(rows.iter().map(|r| r.customer_age)),
         longs(rows.iter().map(|r| r.merchant)),
-        texts(rows.iter().map(|r| CATEGORIES[r.category].name)),
-        texts(rows.iter().map(|r| CHANNELS[r.channel])),
-        texts(rows.iter().map(|r| COUNTRIES[r.country].0)),
+        strings(rows.iter().map(|r| CATEGORIES[r.category].name)),
+        strings(rows.iter().map(|r| CHANNELS[r.channel])),
+        strings(rows.iter().map(|r| COUNTRIES[r.country].0)),
         floats(rows.iter().map(|r| r.amount)),
         floats_or_null(rows.iter().map(|r| r.distance_km)),
         floats_or_null(rows.iter().map(|r| r.minutes_since_last)),
         ints(rows.iter().map(|r| r.transactions_24h)),
-        truths(rows.iter().map(|r| r.foreign)),
+        booleans(rows.iter().map(|r| r.foreign)),
         floats_or_null(rows.iter().map(|r| r.device_score)),
-        truths(rows.iter().map(|r| r.fraud)),
+        booleans(rows.iter().map(|r| r.fraud)),
     ];
     Ok(RecordBatch::try_new(schema(), columns)?)
 }

@@ -9,7 +9,7 @@
 mod attack;
 mod catalog;
 mod columns;
-mod rhythm;
+mod seasonality;
 
 use std::ops::Range;
 
@@ -17,17 +17,19 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_learn::math;
 
-use self::attack::{Attack, Attacks, BLOCK, Kind};
+use self::attack::{AttackGenerator, AttackKind, BLOCK_ROWS, CardAttack};
 use self::catalog::{CATEGORIES, CHANNELS, COUNTRIES, DIGITAL_GOODS, MERCHANTS, ONLINE, RESOLD, SWIPE};
-use self::rhythm::Rhythm;
-use super::Table;
-use super::draw::{Draws, Keys, below, exponential, hundredths, normal, pick, poisson, tenths, zipf};
+use self::seasonality::TimeDistribution;
+use super::TableGenerator;
+use super::sampling::{
+    RandomStreams, UniformDraws, exponential, hundredths, normal, poisson, tenths, uniform_index, weighted_index, zipf,
+};
 
 /// Table names.
 pub const TABLES: &[&str] = &["transactions"];
 
 /// Returns the table generator for `rows` transactions.
-pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
+pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
     vec![Box::new(CardFraud::new(rows, seed))]
 }
 
@@ -52,11 +54,11 @@ mod slot {
 /// Intercept of the fraud logit.
 const INTERCEPT: f64 = -10.0;
 /// Probability that a transaction is fraudulent regardless of its features.
-const UNEXPLAINED: f64 = 0.0001;
+const BASE_FRAUD_RATE: f64 = 0.0001;
 
 /// One transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Row {
+pub(super) struct CardTransaction {
     id: i64,
     at_us: i64,
     card: u64,
@@ -86,11 +88,11 @@ struct Card {
 pub struct CardFraud {
     rows: u64,
     cards: u64,
-    rhythm: Rhythm,
-    row_keys: Keys<{ slot::ALL }>,
-    card_keys: Keys<3>,
-    merchant_keys: Keys<1>,
-    attacks: Attacks,
+    rhythm: TimeDistribution,
+    row_keys: RandomStreams<{ slot::ALL }>,
+    card_keys: RandomStreams<3>,
+    merchant_keys: RandomStreams<1>,
+    attacks: AttackGenerator,
 }
 
 impl CardFraud {
@@ -100,11 +102,11 @@ impl CardFraud {
         Self {
             rows,
             cards,
-            rhythm: Rhythm::new(),
-            row_keys: Keys::new(seed, "generate card-fraud row"),
-            card_keys: Keys::new(seed, "generate card-fraud card"),
-            merchant_keys: Keys::new(seed, "generate card-fraud merchant"),
-            attacks: Attacks::new(seed, cards),
+            rhythm: TimeDistribution::new(),
+            row_keys: RandomStreams::new(seed, "generate card-fraud row"),
+            card_keys: RandomStreams::new(seed, "generate card-fraud card"),
+            merchant_keys: RandomStreams::new(seed, "generate card-fraud merchant"),
+            attacks: AttackGenerator::new(seed, cards),
         }
     }
 
@@ -114,7 +116,7 @@ impl CardFraud {
         let (age, activity) = draws.pair(1);
         let years = (46.0 + 16.0 * normal(age)).clamp(18.0, 95.0).floor() as i32;
         Card {
-            country: pick(COUNTRIES.iter().map(|c| c.1), 1.0, country),
+            country: weighted_index(COUNTRIES.iter().map(|c| c.1), 1.0, country),
             age: (no_age >= 0.03).then_some(years),
             activity: math::exp(0.6 * normal(activity) - 0.1),
         }
@@ -123,44 +125,44 @@ impl CardFraud {
     /// Returns the merchant's contribution to the logit. 4% of the merchants outside the top ten of a category are
     /// high-risk.
     fn merchant_risk(&self, category: usize, rank: u64) -> f64 {
-        let careless = rank >= 10 && self.merchant_keys.at(merchant_index(category, rank)).unit(0) < 0.04;
+        let careless = rank >= 10 && self.merchant_keys.at(merchant_index(category, rank)).uniform(0) < 0.04;
         if careless { 1.5 } else { 0.0 }
     }
 
-    fn row(&self, row: u64, attack: Option<(Attack, u64)>) -> Row {
+    fn row(&self, row: u64, attack: Option<(CardAttack, u64)>) -> CardTransaction {
         let draws = self.row_keys.at(row);
         let card_id = match attack {
             Some((attack, _)) => attack.card,
             // A mild skew: some cards are used much more often than others.
             None => {
-                let p = draws.unit(slot::CARD);
-                below(self.cards, p * p.sqrt())
+                let p = draws.uniform(slot::CARD);
+                uniform_index(self.cards, p * p.sqrt())
             }
         };
         let card = self.card(card_id);
-        let mut made = self.ordinary(row, &draws, card_id, &card);
+        let mut transaction = self.ordinary_transaction(row, &draws, card_id, &card);
         if let Some((attack, payment)) = attack {
-            attacked(&mut made, &draws, &attack, payment);
+            apply_attack(&mut transaction, &draws, &attack, payment);
         }
-        hide_some(&mut made, &draws);
-        made
+        add_missing_values(&mut transaction, &draws);
+        transaction
     }
 
     /// Generates a transaction that is not part of an attack, without missing values. It may still be fraudulent.
-    fn ordinary(&self, row: u64, draws: &Draws<'_>, card_id: u64, card: &Card) -> Row {
+    fn ordinary_transaction(&self, row: u64, draws: &UniformDraws<'_>, card_id: u64, card: &Card) -> CardTransaction {
         let (jitter, _) = draws.pair(slot::TIME);
         let (category, merchant) = draws.pair(slot::MERCHANT);
         let (channel, foreign) = draws.pair(slot::CHANNEL);
         let (count, country) = draws.pair(slot::COUNT);
         let (_, minutes) = draws.pair(slot::CARD);
-        let category = pick(CATEGORIES.iter().map(|c| c.share), 1.0, category);
+        let category = weighted_index(CATEGORIES.iter().map(|c| c.share), 1.0, category);
         let rank = zipf(MERCHANTS, merchant);
-        let channel = pick(CATEGORIES[category].channels, 1.0, channel);
+        let channel = weighted_index(CATEGORIES[category].channels, 1.0, channel);
         let foreign = foreign < if channel == ONLINE { 0.12 } else { 0.025 };
         let transactions_24h = 1 + poisson(card.activity, count) as i32;
-        let mut made = Row {
+        let mut transaction = CardTransaction {
             id: row as i64 + 1,
-            at_us: self.rhythm.at((row as f64 + jitter) / self.rows as f64),
+            at_us: self.rhythm.quantile((row as f64 + jitter) / self.rows as f64),
             card: card_id,
             customer_age: card.age,
             merchant: merchant_id(category, rank),
@@ -176,13 +178,13 @@ impl CardFraud {
             fraud: false,
         };
         let (noise, outcome) = draws.pair(slot::FRAUD);
-        let logit = logit(&made) + self.merchant_risk(category, rank) + 0.5 * normal(noise);
-        made.fraud = outcome < UNEXPLAINED + 1.0 / (1.0 + math::exp(-logit));
-        made
+        let logit = logit(&transaction) + self.merchant_risk(category, rank) + 0.5 * normal(noise);
+        transaction.fraud = outcome < BASE_FRAUD_RATE + 1.0 / (1.0 + math::exp(-logit));
+        transaction
     }
 }
 
-impl Table for CardFraud {
+impl TableGenerator for CardFraud {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -196,30 +198,30 @@ impl Table for CardFraud {
     }
 
     fn batch(&self, rows: Range<u64>) -> anyhow::Result<RecordBatch> {
-        let mut block = rows.start / BLOCK;
-        let mut attacks = self.attacks.of_block(block);
-        let made: Vec<Row> = rows
+        let mut block = rows.start / BLOCK_ROWS;
+        let mut attacks = self.attacks.in_block(block);
+        let transactions: Vec<CardTransaction> = rows
             .map(|row| {
-                if row / BLOCK != block {
-                    block = row / BLOCK;
-                    attacks = self.attacks.of_block(block);
+                if row / BLOCK_ROWS != block {
+                    block = row / BLOCK_ROWS;
+                    attacks = self.attacks.in_block(block);
                 }
-                let attack = attacks.iter().flatten().find_map(|a| Some((*a, a.payment(row % BLOCK)?)));
+                let attack = attacks.iter().flatten().find_map(|a| Some((*a, a.payment(row % BLOCK_ROWS)?)));
                 self.row(row, attack)
             })
             .collect();
-        columns::batch(&made)
+        columns::batch(&transactions)
     }
 }
 
 /// Returns the fraud logit as a function of the row's features.
-fn logit(row: &Row) -> f64 {
+fn logit(row: &CardTransaction) -> f64 {
     let yes = |condition: bool, weight: f64| if condition { weight } else { 0.0 };
     let distance = row.distance_km.unwrap_or(5.0);
     let minutes = row.minutes_since_last.unwrap_or(250.0);
     INTERCEPT
         + CATEGORIES[row.category].risk
-        + yes(rhythm::hour_of_day(row.at_us) < 6, 1.3)
+        + yes(seasonality::hour_of_day(row.at_us) < 6, 1.3)
         + yes(row.channel == ONLINE, 1.2)
         + yes(row.channel == SWIPE, 0.9)
         + yes(row.foreign, 1.5)
@@ -232,7 +234,7 @@ fn logit(row: &Row) -> f64 {
 
 /// Samples a log-normal amount for the category, rounded to cents and at least 0.01. 2% of the samples have a heavier
 /// tail.
-fn amount(category: usize, draws: &Draws<'_>) -> f64 {
+fn amount(category: usize, draws: &UniformDraws<'_>) -> f64 {
     let (z, tail) = draws.pair(slot::AMOUNT);
     let kind = &CATEGORIES[category];
     let wider = if tail < 0.02 { 1.8 } else { 1.0 };
@@ -240,7 +242,7 @@ fn amount(category: usize, draws: &Draws<'_>) -> f64 {
 }
 
 /// Samples a log-normal distance, which is much larger abroad. 3% of the samples are multiplied by 20.
-fn distance(foreign: bool, draws: &Draws<'_>) -> f64 {
+fn distance(foreign: bool, draws: &UniformDraws<'_>) -> f64 {
     let (z, jump) = draws.pair(slot::DISTANCE);
     let (mean, spread) = if foreign { (6.8, 0.8) } else { (1.6, 1.3) };
     let factor = if jump < 0.03 { 20.0 } else { 1.0 };
@@ -249,21 +251,21 @@ fn distance(foreign: bool, draws: &Draws<'_>) -> f64 {
 
 /// Samples a device trust score from 0 to 1. 4% of the scores are lowered, so that some legitimate devices look
 /// suspicious.
-fn device_score(draws: &Draws<'_>) -> f64 {
+fn device_score(draws: &UniformDraws<'_>) -> f64 {
     let (z, doubtful) = draws.pair(slot::DEVICE);
-    let doubt = if doubtful < 0.04 { 0.6 * draws.unit(slot::DOUBT) } else { 0.0 };
+    let doubt = if doubtful < 0.04 { 0.6 * draws.uniform(slot::DOUBT) } else { 0.0 };
     let z = normal(z);
     1.0 - (0.12 + 0.10 * z * z + doubt).clamp(0.0, 1.0)
 }
 
 /// Turns an ordinary row into the `payment`-th payment of an attack.
-fn attacked(row: &mut Row, draws: &Draws<'_>, attack: &Attack, payment: u64) {
+fn apply_attack(row: &mut CardTransaction, draws: &UniformDraws<'_>, attack: &CardAttack, payment: u64) {
     let (a, b) = draws.pair(slot::ATTACK);
     let (c, d) = draws.pair(slot::ATTACK_MORE);
     row.fraud = true;
     row.channel = ONLINE;
     match attack.kind {
-        Kind::Testing => {
+        AttackKind::Testing => {
             row.category = DIGITAL_GOODS;
             row.merchant = merchant_id(DIGITAL_GOODS, attack.merchant_rank);
             row.amount = cents(0.5 + 2.0 * a);
@@ -271,8 +273,8 @@ fn attacked(row: &mut Row, draws: &Draws<'_>, attack: &Attack, payment: u64) {
             row.minutes_since_last = Some(0.2 + 1.5 * b);
             row.device_score = Some(0.2 + 0.5 * c);
         }
-        Kind::Takeover => {
-            row.category = RESOLD[below(RESOLD.len() as u64, a) as usize];
+        AttackKind::Takeover => {
+            row.category = RESOLD[uniform_index(RESOLD.len() as u64, a) as usize];
             row.merchant = merchant_id(row.category, zipf(MERCHANTS, b));
             row.amount = cents(math::exp(5.8 + 0.6 * normal(c)));
             row.transactions_24h += payment as i32;
@@ -283,7 +285,7 @@ fn attacked(row: &mut Row, draws: &Draws<'_>, attack: &Attack, payment: u64) {
 
 /// Adds the missing values that real data would have (distance, time since the last transaction, device score), and
 /// rounds the rest.
-fn hide_some(row: &mut Row, draws: &Draws<'_>) {
+fn add_missing_values(row: &mut CardTransaction, draws: &UniformDraws<'_>) {
     let (no_distance, first) = draws.pair(slot::NULLS);
     let (_, no_device) = draws.pair(slot::DOUBT);
     let first = first < 0.006 && row.transactions_24h == 1;
@@ -295,7 +297,7 @@ fn hide_some(row: &mut Row, draws: &Draws<'_>) {
 
 fn country_abroad(home: usize, p: f64) -> usize {
     let others = COUNTRIES.iter().enumerate().map(|(i, c)| if i == home { 0.0 } else { c.1 });
-    pick(others, 1.0 - COUNTRIES[home].1, p)
+    weighted_index(others, 1.0 - COUNTRIES[home].1, p)
 }
 
 fn merchant_index(category: usize, rank: u64) -> u64 {

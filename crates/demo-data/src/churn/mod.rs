@@ -5,7 +5,7 @@
 //!
 //! Every value is a function of (seed, customer).
 
-mod story;
+mod simulation;
 mod tables;
 
 use std::ops::Range;
@@ -13,27 +13,29 @@ use std::ops::Range;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
-use self::story::Story;
-use self::tables::Kind;
-use super::Table;
+use self::simulation::CustomerSimulator;
+use self::tables::ChurnTable;
+use super::TableGenerator;
 
 /// Table names.
 pub const TABLES: &[&str] = &["customer_months", "sessions", "payments", "tickets", "deliveries", "messages"];
 
 /// Returns the table generators for `customers` customers.
-pub fn tables(customers: u64, seed: u64) -> Vec<Box<dyn Table>> {
-    let part = |kind| Box::new(Part { kind, customers, story: Story::new(seed) }) as Box<dyn Table>;
-    Kind::ALL.into_iter().map(part).collect()
+pub fn tables(customers: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
+    let part = |kind| {
+        Box::new(ChurnTableGenerator { kind, customers, simulator: CustomerSimulator::new(seed) }) as Box<dyn TableGenerator>
+    };
+    ChurnTable::ALL.into_iter().map(part).collect()
 }
 
 /// Generator of one of the tables. A unit is a customer.
-struct Part {
-    kind: Kind,
+struct ChurnTableGenerator {
+    kind: ChurnTable,
     customers: u64,
-    story: Story,
+    simulator: CustomerSimulator,
 }
 
-impl Table for Part {
+impl TableGenerator for ChurnTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[self.kind as usize]
     }
@@ -52,15 +54,15 @@ impl Table for Part {
 
     fn rows_per_unit(&self) -> u64 {
         match self.kind {
-            Kind::Sessions => 60,
-            Kind::Tickets => 3,
-            Kind::CustomerMonths | Kind::Payments => 7,
-            Kind::Deliveries | Kind::Messages => 30,
+            ChurnTable::Sessions => 60,
+            ChurnTable::Tickets => 3,
+            ChurnTable::CustomerMonths | ChurnTable::Payments => 7,
+            ChurnTable::Deliveries | ChurnTable::Messages => 30,
         }
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
-        self.kind.batch(&units.map(|customer| self.story.of(customer)).collect::<Vec<_>>())
+        self.kind.batch(&units.map(|customer| self.simulator.simulate(customer)).collect::<Vec<_>>())
     }
 }
 
@@ -69,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unhappy_customers_leave_and_nothing_happens_to_them_afterwards() {
-        let story = Story::new(7);
+    fn churners_visit_less_and_have_no_events_after_leaving() {
+        let simulator = CustomerSimulator::new(7);
         let (mut rows, mut visits) = ([0.0, 0.0], [0.0, 0.0]);
-        for customer in (0..4_000).map(|customer| story.of(customer)) {
+        for customer in (0..4_000).map(|customer| simulator.simulate(customer)) {
             for month in &customer.months {
-                let days = i64::from(month.as_of - 30) * story::DAY_US..i64::from(month.as_of) * story::DAY_US;
+                let days = i64::from(month.as_of - 30) * simulation::DAY_US..i64::from(month.as_of) * simulation::DAY_US;
                 rows[usize::from(month.churned)] += 1.0;
                 visits[usize::from(month.churned)] +=
                     customer.sessions.iter().filter(|event| days.contains(&event.at_us)).count() as f64;
@@ -82,7 +84,7 @@ mod tests {
             let last = customer.months.last().map_or(0, |month| month.as_of);
             let gone = customer.months.iter().any(|month| month.churned);
             let events = customer.sessions.iter().map(|event| event.at_us);
-            assert!(events.max().is_none_or(|at| !gone || at < i64::from(last + 31) * story::DAY_US));
+            assert!(events.max().is_none_or(|at| !gone || at < i64::from(last + 31) * simulation::DAY_US));
         }
         let share = rows[1] / (rows[0] + rows[1]);
         assert!((0.03..0.12).contains(&share), "{share}");

@@ -3,12 +3,12 @@
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 
-use super::super::arrays::{self, dates, floats, ints, longs, moments, texts, truths};
-use super::story::{Customer, DAY_US, DEVICES, Event, PLANS};
+use super::super::arrays::{self, booleans, dates, floats, ints, longs, strings, timestamps};
+use super::simulation::{CustomerEvent, DAY_US, DEVICES, PLANS, SimulatedCustomer};
 
 /// The tables of `churn`.
 #[derive(Debug, Clone, Copy)]
-pub enum Kind {
+pub enum ChurnTable {
     CustomerMonths,
     Sessions,
     Payments,
@@ -17,69 +17,77 @@ pub enum Kind {
     Messages,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 6] =
-        [Kind::CustomerMonths, Kind::Sessions, Kind::Payments, Kind::Tickets, Kind::Deliveries, Kind::Messages];
+impl ChurnTable {
+    pub const ALL: [ChurnTable; 6] = [
+        ChurnTable::CustomerMonths,
+        ChurnTable::Sessions,
+        ChurnTable::Payments,
+        ChurnTable::Tickets,
+        ChurnTable::Deliveries,
+        ChurnTable::Messages,
+    ];
 
     pub fn schema(self) -> SchemaRef {
-        let of: &[(&str, DataType, bool)] = match self {
-            Kind::CustomerMonths => {
+        let specific_columns: &[(&str, DataType, bool)] = match self {
+            ChurnTable::CustomerMonths => {
                 &[("as_of", DataType::Date32, false), ("plan", DataType::Utf8, false), ("churned", DataType::Boolean, false)]
             }
-            Kind::Sessions => {
-                &[("at", arrays::moment(), false), ("minutes", DataType::Float64, false), ("device", DataType::Utf8, false)]
-            }
-            Kind::Payments => &[
+            ChurnTable::Sessions => &[
+                ("at", arrays::timestamp_type(), false),
+                ("minutes", DataType::Float64, false),
+                ("device", DataType::Utf8, false),
+            ],
+            ChurnTable::Payments => &[
                 ("paid_on", DataType::Date32, false),
                 ("amount", DataType::Float64, false),
                 ("failed", DataType::Boolean, false),
             ],
-            Kind::Tickets => &[("opened", arrays::moment(), false), ("severity", DataType::Int32, false)],
-            Kind::Deliveries => &[("arrived", DataType::Date32, false), ("days_late", DataType::Int32, false)],
-            Kind::Messages => &[("sent", arrays::moment(), false), ("opened", DataType::Boolean, false)],
+            ChurnTable::Tickets => &[("opened", arrays::timestamp_type(), false), ("severity", DataType::Int32, false)],
+            ChurnTable::Deliveries => &[("arrived", DataType::Date32, false), ("days_late", DataType::Int32, false)],
+            ChurnTable::Messages => &[("sent", arrays::timestamp_type(), false), ("opened", DataType::Boolean, false)],
         };
-        arrays::schema(&[&[("customer_id", DataType::Int64, false)], of].concat())
+        arrays::schema(&[&[("customer_id", DataType::Int64, false)], specific_columns].concat())
     }
 
-    pub fn batch(self, customers: &[Customer]) -> anyhow::Result<RecordBatch> {
-        if let Kind::CustomerMonths = self {
+    pub fn batch(self, customers: &[SimulatedCustomer]) -> anyhow::Result<RecordBatch> {
+        if let ChurnTable::CustomerMonths = self {
             let rows = customers.iter().flat_map(|customer| customer.months.iter().map(move |month| (customer, month)));
             let rows: Vec<_> = rows.collect();
             let columns = vec![
                 longs(rows.iter().map(|(customer, _)| customer.id)),
                 dates(rows.iter().map(|(_, month)| month.as_of)),
-                texts(rows.iter().map(|(customer, _)| PLANS[customer.plan].0)),
-                truths(rows.iter().map(|(_, month)| month.churned)),
+                strings(rows.iter().map(|(customer, _)| PLANS[customer.plan].0)),
+                booleans(rows.iter().map(|(_, month)| month.churned)),
             ];
             return Ok(RecordBatch::try_new(self.schema(), columns)?);
         }
         let rows = customers.iter().flat_map(|customer| self.events(customer).iter().map(|event| (customer.id, event)));
         let rows: Vec<_> = rows.collect();
         let (at, day) = (
-            || moments(rows.iter().map(|(_, event)| event.at_us)),
+            || timestamps(rows.iter().map(|(_, event)| event.at_us)),
             || dates(rows.iter().map(|(_, event)| event.at_us.div_euclid(DAY_US) as i32)),
         );
         let (value, whole) =
             (|| floats(rows.iter().map(|(_, event)| event.value)), || ints(rows.iter().map(|(_, event)| event.value as i32)));
-        let is = || truths(rows.iter().map(|(_, event)| event.kind == 1));
-        let of = match self {
-            Kind::Sessions => vec![at(), value(), texts(rows.iter().map(|(_, event)| DEVICES[event.kind]))],
-            Kind::Payments => vec![day(), value(), is()],
-            Kind::Tickets => vec![at(), whole()],
-            Kind::Deliveries => vec![day(), whole()],
-            Kind::CustomerMonths | Kind::Messages => vec![at(), is()],
+        let flag = || booleans(rows.iter().map(|(_, event)| event.kind == 1));
+        let specific_columns = match self {
+            ChurnTable::Sessions => vec![at(), value(), strings(rows.iter().map(|(_, event)| DEVICES[event.kind]))],
+            ChurnTable::Payments => vec![day(), value(), flag()],
+            ChurnTable::Tickets => vec![at(), whole()],
+            ChurnTable::Deliveries => vec![day(), whole()],
+            ChurnTable::CustomerMonths | ChurnTable::Messages => vec![at(), flag()],
         };
-        Ok(RecordBatch::try_new(self.schema(), [vec![longs(rows.iter().map(|(id, _)| *id))], of].concat())?)
+        Ok(RecordBatch::try_new(self.schema(), [vec![longs(rows.iter().map(|(id, _)| *id))], specific_columns].concat())?)
     }
 
-    fn events(self, customer: &Customer) -> &[Event] {
+    fn events(self, customer: &SimulatedCustomer) -> &[CustomerEvent] {
         match self {
-            Kind::CustomerMonths => &[],
-            Kind::Sessions => &customer.sessions,
-            Kind::Payments => &customer.payments,
-            Kind::Tickets => &customer.tickets,
-            Kind::Deliveries => &customer.deliveries,
-            Kind::Messages => &customer.messages,
+            ChurnTable::CustomerMonths => &[],
+            ChurnTable::Sessions => &customer.sessions,
+            ChurnTable::Payments => &customer.payments,
+            ChurnTable::Tickets => &customer.tickets,
+            ChurnTable::Deliveries => &customer.deliveries,
+            ChurnTable::Messages => &customer.messages,
         }
     }
 }

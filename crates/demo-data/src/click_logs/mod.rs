@@ -13,31 +13,31 @@ use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, SchemaRef};
 use sheaf_learn::math;
 
-use super::Table;
-use super::arrays::{self, ints_or_null, longs, truths};
-use super::draw::{Keys, normal, zipf};
+use super::TableGenerator;
+use super::arrays::{self, booleans, ints_or_null, longs};
+use super::sampling::{RandomStreams, normal, zipf};
 
 /// Table names.
 pub const TABLES: &[&str] = &["impressions"];
 
 /// Returns the table generator for `rows` impressions.
-pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
-    vec![Box::new(Impressions { rows, log: Log::new(seed) })]
+pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
+    vec![Box::new(Impressions { rows, log: ImpressionSampler::new(seed) })]
 }
 
 /// A log-normal count column: `exp(log_mean + log_std * z)`, where `z` is standard normal.
-struct Count {
+struct CountColumn {
     name: &'static str,
-    middle: f64,
-    spread: f64,
+    log_mean: f64,
+    log_std: f64,
     /// Coefficient of `z` in the log-odds of a click.
-    slope: f64,
+    coefficient: f64,
     /// Fraction of missing values.
     missing: f64,
 }
 
 /// A categorical column with hashed values.
-struct Category {
+struct CategoricalColumn {
     name: &'static str,
     /// Number of distinct values. Low ranks are the most frequent.
     values: u64,
@@ -47,15 +47,15 @@ struct Category {
     missing: f64,
 }
 
-const fn count(name: &'static str, middle: f64, spread: f64, slope: f64, missing: f64) -> Count {
-    Count { name, middle, spread, slope, missing }
+const fn count(name: &'static str, middle: f64, spread: f64, slope: f64, missing: f64) -> CountColumn {
+    CountColumn { name, log_mean: middle, log_std: spread, coefficient: slope, missing }
 }
 
-const fn category(name: &'static str, values: u64, weight: f64, missing: f64) -> Category {
-    Category { name, values, weight, missing }
+const fn category(name: &'static str, values: u64, weight: f64, missing: f64) -> CategoricalColumn {
+    CategoricalColumn { name, values, weight, missing }
 }
 
-const COUNTS: [Count; 13] = [
+const COUNTS: [CountColumn; 13] = [
     count("i1", 0.4, 1.2, 0.28, 0.42),
     count("i2", 1.9, 2.0, 0.10, 0.0),
     count("i3", 2.1, 1.4, -0.06, 0.2),
@@ -71,7 +71,7 @@ const COUNTS: [Count; 13] = [
     count("i13", 1.7, 1.1, -0.08, 0.2),
 ];
 
-const CATEGORIES: [Category; 26] = [
+const CATEGORIES: [CategoricalColumn; 26] = [
     category("c1", 1_400, 0.20, 0.0),
     category("c2", 550, 0.30, 0.0),
     category("c3", 2_000_000, 0.45, 0.03),
@@ -101,18 +101,18 @@ const CATEGORIES: [Category; 26] = [
 ];
 
 /// Intercept of the log-odds of a click.
-const START: f64 = -1.35;
+const INTERCEPT: f64 = -1.35;
 
 /// Returns the factor that scales the effect of the value with this frequency rank. Frequent values have stronger
 /// effects, as targeted ads do.
-fn known(rank: u64) -> f64 {
+fn effect_scale(rank: u64) -> f64 {
     1.7 / (1.0 + 2.0 * math::ln(1.0 + rank as f64) / math::ln(1e6))
 }
 
 /// Generates impressions, with random streams for rows and for the effects of category values.
-struct Log {
-    rows: Keys<40>,
-    values: Keys<26>,
+struct ImpressionSampler {
+    rows: RandomStreams<40>,
+    values: RandomStreams<26>,
 }
 
 /// One impression.
@@ -122,22 +122,22 @@ struct Impression {
     codes: [Option<u32>; CATEGORIES.len()],
 }
 
-impl Log {
+impl ImpressionSampler {
     fn new(seed: u64) -> Self {
-        Self { rows: Keys::new(seed, "click-logs rows"), values: Keys::new(seed, "click-logs values") }
+        Self { rows: RandomStreams::new(seed, "click-logs rows"), values: RandomStreams::new(seed, "click-logs values") }
     }
 
     fn impression(&self, row: u64) -> Impression {
         let draws = self.rows.at(row);
-        let mut odds = START;
+        let mut odds = INTERCEPT;
         let counts = std::array::from_fn(|i| {
             let (count, (value, gap)) = (&COUNTS[i], draws.pair(i));
             if gap < count.missing {
                 return None;
             }
             let z = normal(value);
-            odds += count.slope * z;
-            Some(math::exp((count.middle + count.spread * z).min(20.0)) as i32)
+            odds += count.coefficient * z;
+            Some(math::exp((count.log_mean + count.log_std * z).min(20.0)) as i32)
         });
         let codes = std::array::from_fn(|i| {
             let (category, (value, gap)) = (&CATEGORIES[i], draws.pair(COUNTS.len() + i));
@@ -146,10 +146,10 @@ impl Log {
             }
             let rank = zipf(category.values, value * value);
             let (effect, code) = self.values.at(rank).pair(i);
-            odds += category.weight * known(rank) * normal(effect);
+            odds += category.weight * effect_scale(rank) * normal(effect);
             Some((code * 4_294_967_296.0) as u32)
         });
-        Impression { clicked: draws.unit(39) < math::sigmoid(odds), counts, codes }
+        Impression { clicked: draws.uniform(39) < math::sigmoid(odds), counts, codes }
     }
 }
 
@@ -161,19 +161,19 @@ fn codes(values: impl Iterator<Item = Option<u32>>) -> ArrayRef {
 /// Generator of the `impressions` table. A unit is a row.
 struct Impressions {
     rows: u64,
-    log: Log,
+    log: ImpressionSampler,
 }
 
-impl Table for Impressions {
+impl TableGenerator for Impressions {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
 
     fn schema(&self) -> SchemaRef {
-        let own = [("impression_id", DataType::Int64, false), ("clicked", DataType::Boolean, false)];
+        let fixed_columns = [("impression_id", DataType::Int64, false), ("clicked", DataType::Boolean, false)];
         let counts = COUNTS.iter().map(|c| (c.name, DataType::Int32, c.missing > 0.0));
         let categories = CATEGORIES.iter().map(|c| (c.name, DataType::Utf8, c.missing > 0.0));
-        arrays::schema(&own.into_iter().chain(counts).chain(categories).collect::<Vec<_>>())
+        arrays::schema(&fixed_columns.into_iter().chain(counts).chain(categories).collect::<Vec<_>>())
     }
 
     fn units(&self) -> u64 {
@@ -182,7 +182,7 @@ impl Table for Impressions {
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
         let rows: Vec<Impression> = units.clone().map(|row| self.log.impression(row)).collect();
-        let mut columns = vec![longs(units.map(|row| row as i64 + 1)), truths(rows.iter().map(|row| row.clicked))];
+        let mut columns = vec![longs(units.map(|row| row as i64 + 1)), booleans(rows.iter().map(|row| row.clicked))];
         columns.extend((0..COUNTS.len()).map(|i| ints_or_null(rows.iter().map(|row| row.counts[i]))));
         columns.extend((0..CATEGORIES.len()).map(|i| codes(rows.iter().map(|row| row.codes[i]))));
         Ok(RecordBatch::try_new(self.schema(), columns)?)
@@ -196,14 +196,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn categories_are_as_wide_as_stated_and_a_quarter_clicks() {
-        let log = Log::new(5);
+    fn cardinalities_click_rate_and_null_rate_are_in_range() {
+        let log = ImpressionSampler::new(5);
         let rows: Vec<Impression> = (0..20_000).map(|row| log.impression(row)).collect();
         let clicks = rows.iter().filter(|row| row.clicked).count();
         assert!((4_000..6_500).contains(&clicks), "{clicks} clicks");
-        let seen = |i: usize| rows.iter().filter_map(|row| row.codes[i]).collect::<BTreeSet<u32>>().len();
-        assert_eq!((seen(8), seen(16)), (3, 10));
-        assert!(seen(2) > 3_000, "{} values of c3", seen(2));
+        let distinct = |i: usize| rows.iter().filter_map(|row| row.codes[i]).collect::<BTreeSet<u32>>().len();
+        assert_eq!((distinct(8), distinct(16)), (3, 10));
+        assert!(distinct(2) > 3_000, "{} values of c3", distinct(2));
         let gaps = rows.iter().filter(|row| row.counts[0].is_none()).count();
         assert!((8_000..8_800).contains(&gaps), "{gaps} gaps in i1");
     }

@@ -11,9 +11,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 use sheaf_learn::math;
 
-use super::Table;
-use super::arrays::{self, dates, floats, ints, truths};
-use super::draw::{Keys, below, hundredths, normal, poisson};
+use super::TableGenerator;
+use super::arrays::{self, booleans, dates, floats, ints};
+use super::sampling::{RandomStreams, hundredths, normal, poisson, uniform_index};
 
 /// Table names.
 pub const TABLES: &[&str] = &["sales"];
@@ -25,15 +25,15 @@ const DAYS: i32 = 731;
 const HOLIDAYS: [i32; 7] = [0, 89, 92, 121, 276, 358, 359];
 const SHOPS: u64 = 10;
 /// Duration of a renovation in days.
-const RENOVATED: i32 = 12;
+const RENOVATION_DAYS: i32 = 12;
 
 /// Returns the table generator for `products` time series.
-pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn Table>> {
+pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
     let sales = Sales {
         products,
-        shops: Keys::new(seed, "demand shops"),
-        series: Keys::new(seed, "demand products"),
-        days: Keys::new(seed, "demand days"),
+        shops: RandomStreams::new(seed, "demand shops"),
+        series: RandomStreams::new(seed, "demand products"),
+        days: RandomStreams::new(seed, "demand days"),
     };
     vec![Box::new(sales)]
 }
@@ -41,9 +41,9 @@ pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn Table>> {
 /// Generator of the `sales` table. A unit is the time series of one product in one shop.
 struct Sales {
     products: u64,
-    shops: Keys<2>,
-    series: Keys<4>,
-    days: Keys<4>,
+    shops: RandomStreams<2>,
+    series: RandomStreams<4>,
+    days: RandomStreams<4>,
 }
 
 /// The sales of one product in one shop on one day.
@@ -58,28 +58,28 @@ struct Sale {
 
 impl Sales {
     fn is_open(&self, shop: u64, day: i32) -> bool {
-        let renovation = 60 + below(500, self.shops.at(shop).unit(0)) as i32;
-        day % 7 != 6 && !HOLIDAYS.contains(&(day % 366)) && !(renovation..renovation + RENOVATED).contains(&day)
+        let renovation = 60 + uniform_index(500, self.shops.at(shop).uniform(0)) as i32;
+        day % 7 != 6 && !HOLIDAYS.contains(&(day % 366)) && !(renovation..renovation + RENOVATION_DAYS).contains(&day)
     }
 
     /// Generates the time series of a unit, with one row per day on which the shop is open.
-    fn sold(&self, unit: u64) -> Vec<Sale> {
-        let (shop, product, own) = (unit % SHOPS, unit / SHOPS, self.series.at(unit));
-        let usual = 6.0 * math::exp(0.8 * normal(own.unit(0)) + 0.3 * normal(self.shops.at(shop).unit(1)));
-        let (summer, price) = (0.5 * normal(own.unit(1)), hundredths(1.2 + 4.0 * own.unit(2)));
+    fn generate_series(&self, unit: u64) -> Vec<Sale> {
+        let (shop, product, series_draws) = (unit % SHOPS, unit / SHOPS, self.series.at(unit));
+        let base_demand = 6.0 * math::exp(0.8 * normal(series_draws.uniform(0)) + 0.3 * normal(self.shops.at(shop).uniform(1)));
+        let (summer, price) = (0.5 * normal(series_draws.uniform(1)), hundredths(1.2 + 4.0 * series_draws.uniform(2)));
         let (mut level, mut out) = (0.0, Vec::new());
         for day in 0..DAYS {
-            let drawn = self.days.at(unit * DAYS as u64 + day as u64);
+            let day_draws = self.days.at(unit * DAYS as u64 + day as u64);
             // Popularity is an autoregressive process that persists for several weeks.
-            level = 0.97 * level + 0.1 * normal(drawn.unit(0));
+            level = 0.97 * level + 0.1 * normal(day_draws.uniform(0));
             if !self.is_open(shop, day) {
                 continue;
             }
-            let promotion = drawn.unit(1) < 0.08;
+            let promotion = day_draws.uniform(1) < 0.08;
             let season = summer * (1.0 - f64::from((day % 366 - 183).abs()) / 91.5);
             let week = [0.0, -0.1, -0.05, 0.0, 0.2, 0.5][(day % 7) as usize];
-            let mean = usual * math::exp(level + season + week + if promotion { 0.5 } else { 0.0 });
-            let units = poisson(mean.min(150.0), drawn.unit(2)) as i32;
+            let mean = base_demand * math::exp(level + season + week + if promotion { 0.5 } else { 0.0 });
+            let units = poisson(mean.min(150.0), day_draws.uniform(2)) as i32;
             let price = if promotion { hundredths(price * 0.8) } else { price };
             out.push(Sale { shop: shop as i32 + 1, product: product as i32 + 1, day: FIRST_DAY + day, price, promotion, units });
         }
@@ -87,7 +87,7 @@ impl Sales {
     }
 }
 
-impl Table for Sales {
+impl TableGenerator for Sales {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -116,13 +116,13 @@ impl Table for Sales {
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
-        let rows: Vec<Sale> = units.flat_map(|unit| self.sold(unit)).collect();
+        let rows: Vec<Sale> = units.flat_map(|unit| self.generate_series(unit)).collect();
         let columns = vec![
             ints(rows.iter().map(|row| row.shop)),
             ints(rows.iter().map(|row| row.product)),
             dates(rows.iter().map(|row| row.day)),
             floats(rows.iter().map(|row| row.price)),
-            truths(rows.iter().map(|row| row.promotion)),
+            booleans(rows.iter().map(|row| row.promotion)),
             ints(rows.iter().map(|row| row.units)),
         ];
         Ok(RecordBatch::try_new(self.schema(), columns)?)

@@ -4,8 +4,8 @@
 
 use sheaf_learn::math;
 
-use super::super::draw::{Draws, Keys, normal, poisson, tenths, whole};
-use super::patient::{AS_OF, Patient, Patients};
+use super::super::sampling::{RandomStreams, UniformDraws, normal, poisson, round_half_up, tenths};
+use super::patient::{AS_OF, PatientSampler, PatientState};
 
 /// 2018-01-01 in days since the Unix epoch.
 pub const FIRST_DAY: i32 = 17_532;
@@ -25,7 +25,7 @@ pub const CODES: [&str; 5] = ["E11", "I10", "E78", "J45", "M54"];
 
 /// A visit to the doctor.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Visit {
+pub struct PatientVisit {
     pub id: i64,
     pub patient: i64,
     pub at_us: i64,
@@ -50,7 +50,7 @@ pub struct LabResult {
 
 /// A current or past medication.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Medication {
+pub struct MedicationRecord {
     pub id: i64,
     pub patient: i64,
     /// Index into [`DRUGS`].
@@ -63,7 +63,7 @@ pub struct Medication {
 
 /// A diagnosis.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Diagnosis {
+pub struct DiagnosisRecord {
     pub id: i64,
     pub patient: i64,
     /// Index into [`CODES`].
@@ -73,38 +73,39 @@ pub struct Diagnosis {
 }
 
 /// Generates patients and their medical records.
-pub struct Histories {
-    patients: Patients,
-    patient_keys: Keys<2>,
-    visit_keys: Keys<4>,
-    panel_keys: Keys<5>,
-    drug_keys: Keys<2>,
-    code_keys: Keys<1>,
+pub struct RecordGenerator {
+    patients: PatientSampler,
+    patient_keys: RandomStreams<2>,
+    visit_keys: RandomStreams<4>,
+    panel_keys: RandomStreams<5>,
+    drug_keys: RandomStreams<2>,
+    code_keys: RandomStreams<1>,
 }
 
-impl Histories {
+impl RecordGenerator {
     /// Creates a generator for the given seed.
     pub fn new(seed: u64) -> Self {
         Self {
-            patients: Patients::new(seed),
-            patient_keys: Keys::new(seed, "generate diabetes-risk counts"),
-            visit_keys: Keys::new(seed, "generate diabetes-risk visit"),
-            panel_keys: Keys::new(seed, "generate diabetes-risk panel"),
-            drug_keys: Keys::new(seed, "generate diabetes-risk medication"),
-            code_keys: Keys::new(seed, "generate diabetes-risk diagnosis"),
+            patients: PatientSampler::new(seed),
+            patient_keys: RandomStreams::new(seed, "generate diabetes-risk counts"),
+            visit_keys: RandomStreams::new(seed, "generate diabetes-risk visit"),
+            panel_keys: RandomStreams::new(seed, "generate diabetes-risk panel"),
+            drug_keys: RandomStreams::new(seed, "generate diabetes-risk medication"),
+            code_keys: RandomStreams::new(seed, "generate diabetes-risk diagnosis"),
         }
     }
 
     /// Returns the patient with the given index.
-    pub fn patient(&self, index: u64) -> Patient {
+    pub fn patient(&self, index: u64) -> PatientState {
         self.patients.at(index)
     }
 
     /// Returns the patient's visits in time order. There is at least one, and older patients have more.
-    pub fn visits(&self, patient: &Patient) -> Vec<Visit> {
+    pub fn visits(&self, patient: &PatientState) -> Vec<PatientVisit> {
         let (count, _) = self.patient_keys.at(patient.index).pair(0);
         let count = u64::from(1 + poisson(6.0 + 0.05 * (patient.age - 54.0), count));
-        let mut visits: Vec<Visit> = (0..count).map(|n| visit(patient, &self.visit_keys.at(patient.index * 1_000 + n))).collect();
+        let mut visits: Vec<PatientVisit> =
+            (0..count).map(|n| visit(patient, &self.visit_keys.at(patient.index * 1_000 + n))).collect();
         visits.sort_by_key(|v| v.at_us);
         for (n, visit) in visits.iter_mut().enumerate() {
             visit.id = patient.id() * 1_000 + n as i64 + 1;
@@ -113,15 +114,15 @@ impl Histories {
     }
 
     /// Returns the patient's lab results, in panels of tests taken together. There may be none.
-    pub fn lab_results(&self, patient: &Patient) -> Vec<LabResult> {
+    pub fn lab_results(&self, patient: &PatientState) -> Vec<LabResult> {
         let (count, _) = self.patient_keys.at(patient.index).pair(1);
         let panels = u64::from(poisson(4.5, count));
         (0..panels).flat_map(|n| panel(patient, n, &self.panel_keys.at(patient.index * 1_000 + n))).collect()
     }
 
     /// Returns the patient's medications, with at most one record per drug.
-    pub fn medications(&self, patient: &Patient) -> Vec<Medication> {
-        let likely = [
+    pub fn medications(&self, patient: &PatientState) -> Vec<MedicationRecord> {
+        let probabilities = [
             // Current steroid use is part of the latent state, because it affects the risk. A few other patients took
             // steroids in the past.
             if patient.steroid { 1.0 } else { 0.04 },
@@ -138,7 +139,7 @@ impl Histories {
             let lasts = drug == 0 && patient.steroid;
             let ends = !lasts && (drug == 0 || stops < 0.3);
             let before = f64::from(AS_OF - 1 - started);
-            (taken < likely[drug]).then(|| Medication {
+            (taken < probabilities[drug]).then(|| MedicationRecord {
                 id: patient.id() * 100 + drug as i64 + 1,
                 patient: patient.id(),
                 drug,
@@ -150,35 +151,35 @@ impl Histories {
     }
 
     /// Returns the patient's diagnoses: diabetes if it occurs, and others at random times from 2018 to 2025.
-    pub fn diagnoses(&self, patient: &Patient) -> Vec<Diagnosis> {
-        let likely = [0.0, math::sigmoid(-1.3 + 0.07 * (patient.systolic - 125.0)), 0.18, 0.07, 0.30];
-        let made = |code: usize| {
+    pub fn diagnoses(&self, patient: &PatientState) -> Vec<DiagnosisRecord> {
+        let probabilities = [0.0, math::sigmoid(-1.3 + 0.07 * (patient.systolic - 125.0)), 0.18, 0.07, 0.30];
+        let diagnosis = |code: usize| {
             let (has, day) = self.code_keys.at(patient.index * 100 + code as u64).pair(0);
             let day = match code {
                 0 => patient.diagnosed,
-                _ => (has < likely[code]).then(|| FIRST_DAY + (day * 2_922.0) as i32),
+                _ => (has < probabilities[code]).then(|| FIRST_DAY + (day * 2_922.0) as i32),
             };
-            day.map(|day| Diagnosis { id: patient.id() * 100 + code as i64 + 1, patient: patient.id(), code, day })
+            day.map(|day| DiagnosisRecord { id: patient.id() * 100 + code as i64 + 1, patient: patient.id(), code, day })
         };
-        (0..CODES.len()).filter_map(made).collect()
+        (0..CODES.len()).filter_map(diagnosis).collect()
     }
 }
 
 /// Returns a timestamp during office hours from 2018 to 2021. `day` and `clock` are uniform samples.
-fn moment((day, clock): (f64, f64)) -> i64 {
+fn sample_timestamp((day, clock): (f64, f64)) -> i64 {
     let day = FIRST_DAY + (day * f64::from(DAYS)) as i32;
     i64::from(day) * 1_440 * MINUTE + (480 + (clock * 600.0) as i64) * MINUTE
 }
 
-fn visit(patient: &Patient, draws: &Draws<'_>) -> Visit {
-    let at_us = moment(draws.pair(0));
+fn visit(patient: &PatientState, draws: &UniformDraws<'_>) -> PatientVisit {
+    let at_us = sample_timestamp(draws.pair(0));
     let (systolic, diastolic) = draws.pair(1);
     let (weight, no_weight) = draws.pair(2);
     let (no_pressure, _) = draws.pair(3);
     let measured = no_pressure >= 0.03;
     let metres = patient.height_cm / 100.0;
-    let pressure = |mean: f64, spread: f64, p: f64| measured.then(|| whole(mean + spread * normal(p)) as i32);
-    Visit {
+    let pressure = |mean: f64, spread: f64, p: f64| measured.then(|| round_half_up(mean + spread * normal(p)) as i32);
+    PatientVisit {
         id: 0,
         patient: patient.id(),
         at_us,
@@ -188,8 +189,8 @@ fn visit(patient: &Patient, draws: &Draws<'_>) -> Visit {
     }
 }
 
-fn panel(patient: &Patient, panel: u64, draws: &Draws<'_>) -> Vec<LabResult> {
-    let at_us = moment(draws.pair(0));
+fn panel(patient: &PatientState, panel: u64, draws: &UniformDraws<'_>) -> Vec<LabResult> {
+    let at_us = sample_timestamp(draws.pair(0));
     let years = (at_us as f64 / 86_400e6 - f64::from(AS_OF)) / 365.25;
     let result = |test: usize| {
         let (noise, lost) = draws.pair(1 + test);
@@ -200,18 +201,18 @@ fn panel(patient: &Patient, panel: u64, draws: &Draws<'_>) -> Vec<LabResult> {
             patient: patient.id(),
             at_us,
             test,
-            value: (lost >= 0.02 * share).then(|| value(patient, test, years, normal(noise))),
+            value: (lost >= 0.02 * share).then(|| lab_value(patient, test, years, normal(noise))),
         })
     };
     (0..TESTS.len()).filter_map(result).collect()
 }
 
 /// Returns a lab value measured `years` after 2021-01-01, with standard normal noise `z`.
-fn value(patient: &Patient, test: usize, years: f64, z: f64) -> f64 {
+fn lab_value(patient: &PatientState, test: usize, years: f64, z: f64) -> f64 {
     match test {
         0 => tenths((patient.hba1c + patient.hba1c_trend * years + 0.12 * z).clamp(3.8, 7.5)),
-        1 => whole((patient.glucose + 7.0 * z).clamp(45.0, 170.0)),
-        2 => whole((patient.hdl + 3.5 * z).clamp(15.0, 120.0)),
-        _ => whole((patient.triglycerides * math::exp(0.2 * z)).clamp(25.0, 1_500.0)),
+        1 => round_half_up((patient.glucose + 7.0 * z).clamp(45.0, 170.0)),
+        2 => round_half_up((patient.hdl + 3.5 * z).clamp(15.0, 120.0)),
+        _ => round_half_up((patient.triglycerides * math::exp(0.2 * z)).clamp(25.0, 1_500.0)),
     }
 }

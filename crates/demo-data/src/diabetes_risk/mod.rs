@@ -16,21 +16,32 @@ use std::ops::Range;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
-use self::history::Histories;
-use super::{Layout, Table};
+use self::history::RecordGenerator;
+use super::{TableGenerator, TableLayout};
 
 /// Table names.
 pub const TABLES: &[&str] = &["patients", "visits", "lab_results", "medications", "diagnoses"];
 
 /// Returns the table generators for `rows` patients.
-pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
-    let kinds = [Kind::Patients, Kind::Visits, Kind::LabResults, Kind::Medications, Kind::Diagnoses];
-    kinds.into_iter().map(|kind| Box::new(Part { kind, rows, histories: Histories::new(seed) }) as Box<dyn Table>).collect()
+pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
+    let kinds = [
+        PatientTable::Patients,
+        PatientTable::Visits,
+        PatientTable::LabResults,
+        PatientTable::Medications,
+        PatientTable::Diagnoses,
+    ];
+    kinds
+        .into_iter()
+        .map(|kind| {
+            Box::new(PatientTableGenerator { kind, rows, histories: RecordGenerator::new(seed) }) as Box<dyn TableGenerator>
+        })
+        .collect()
 }
 
 /// The tables of `diabetes-risk`.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum PatientTable {
     Patients,
     Visits,
     LabResults,
@@ -39,24 +50,24 @@ enum Kind {
 }
 
 /// Generator of one of the tables. A unit is a patient.
-struct Part {
-    kind: Kind,
+struct PatientTableGenerator {
+    kind: PatientTable,
     rows: u64,
-    histories: Histories,
+    histories: RecordGenerator,
 }
 
-impl Table for Part {
+impl TableGenerator for PatientTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[self.kind as usize]
     }
 
     fn schema(&self) -> SchemaRef {
         match self.kind {
-            Kind::Patients => tables::patients_schema(),
-            Kind::Visits => tables::visits_schema(),
-            Kind::LabResults => tables::lab_results_schema(),
-            Kind::Medications => tables::medications_schema(),
-            Kind::Diagnoses => tables::diagnoses_schema(),
+            PatientTable::Patients => tables::patients_schema(),
+            PatientTable::Visits => tables::visits_schema(),
+            PatientTable::LabResults => tables::lab_results_schema(),
+            PatientTable::Medications => tables::medications_schema(),
+            PatientTable::Diagnoses => tables::diagnoses_schema(),
         }
     }
 
@@ -70,27 +81,33 @@ impl Table for Part {
 
     fn rows_per_unit(&self) -> u64 {
         match self.kind {
-            Kind::Patients | Kind::Medications | Kind::Diagnoses => 1,
-            Kind::Visits => 8,
-            Kind::LabResults => 14,
+            PatientTable::Patients | PatientTable::Medications | PatientTable::Diagnoses => 1,
+            PatientTable::Visits => 8,
+            PatientTable::LabResults => 14,
         }
     }
 
-    fn layout(&self) -> Layout {
+    fn layout(&self) -> TableLayout {
         match self.kind {
-            Kind::Patients => Layout::Csv,
-            _ => Layout::Parquet,
+            PatientTable::Patients => TableLayout::Csv,
+            _ => TableLayout::Parquet,
         }
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
         let patients = units.map(|index| self.histories.patient(index));
         match self.kind {
-            Kind::Patients => tables::patients(&patients.collect::<Vec<_>>()),
-            Kind::Visits => tables::visits(&patients.flat_map(|p| self.histories.visits(&p)).collect::<Vec<_>>()),
-            Kind::LabResults => tables::lab_results(&patients.flat_map(|p| self.histories.lab_results(&p)).collect::<Vec<_>>()),
-            Kind::Medications => tables::medications(&patients.flat_map(|p| self.histories.medications(&p)).collect::<Vec<_>>()),
-            Kind::Diagnoses => tables::diagnoses(&patients.flat_map(|p| self.histories.diagnoses(&p)).collect::<Vec<_>>()),
+            PatientTable::Patients => tables::patients(&patients.collect::<Vec<_>>()),
+            PatientTable::Visits => tables::visits(&patients.flat_map(|p| self.histories.visits(&p)).collect::<Vec<_>>()),
+            PatientTable::LabResults => {
+                tables::lab_results(&patients.flat_map(|p| self.histories.lab_results(&p)).collect::<Vec<_>>())
+            }
+            PatientTable::Medications => {
+                tables::medications(&patients.flat_map(|p| self.histories.medications(&p)).collect::<Vec<_>>())
+            }
+            PatientTable::Diagnoses => {
+                tables::diagnoses(&patients.flat_map(|p| self.histories.diagnoses(&p)).collect::<Vec<_>>())
+            }
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use sheaf_learn::math;
 
-use super::super::draw::{Draws, Keys, normal, pick, whole};
+use super::super::sampling::{RandomStreams, UniformDraws, normal, round_half_up, weighted_index};
 
 /// The prediction date, 2021-01-01, in days since the Unix epoch. Features use data before it, and the label comes
 /// after it.
@@ -44,7 +44,7 @@ mod slot {
 
 /// The latent state of one patient.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Patient {
+pub struct PatientState {
     /// Zero-based index, used as the counter for all of the patient's random samples.
     pub index: u64,
     /// Birth date in days since the Unix epoch.
@@ -86,7 +86,7 @@ pub struct Patient {
     pub diagnosed: Option<i32>,
 }
 
-impl Patient {
+impl PatientState {
     /// Returns the one-based patient ID used in the tables.
     pub fn id(&self) -> i64 {
         self.index as i64 + 1
@@ -100,27 +100,27 @@ impl Patient {
 }
 
 /// Generates patients from a seed.
-pub struct Patients(Keys<{ slot::ALL }>);
+pub struct PatientSampler(RandomStreams<{ slot::ALL }>);
 
-impl Patients {
+impl PatientSampler {
     /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
-        Self(Keys::new(seed, "generate diabetes-risk patient"))
+        Self(RandomStreams::new(seed, "generate diabetes-risk patient"))
     }
 
     /// Returns the patient with the given index.
-    pub fn at(&self, index: u64) -> Patient {
+    pub fn at(&self, index: u64) -> PatientState {
         let draws = self.0.at(index);
-        let mut made = person(index, &draws);
-        measure(&mut made, &draws);
-        made.logit = logit(&made);
-        made.diagnosed = diagnosis(made.logit, &draws);
-        made
+        let mut patient = sample_demographics(index, &draws);
+        sample_clinical_values(&mut patient, &draws);
+        patient.logit = logit(&patient);
+        patient.diagnosed = diagnosis(patient.logit, &draws);
+        patient
     }
 }
 
 /// Samples demographics, body measurements and family history.
-fn person(index: u64, draws: &Draws<'_>) -> Patient {
+fn sample_demographics(index: u64, draws: &UniformDraws<'_>) -> PatientState {
     let (age, sex) = draws.pair(slot::AGE);
     let (region, smoking) = draws.pair(slot::HOME);
     let (mass, height) = draws.pair(slot::BODY);
@@ -128,27 +128,27 @@ fn person(index: u64, draws: &Draws<'_>) -> Patient {
     let (_, steroid) = draws.pair(slot::STEROID);
     let age = (54.0 + 14.0 * normal(age)).clamp(30.0, 85.0);
     let male = sex < 0.48;
-    let region = pick(REGIONS.iter().map(|r| r.1), 1.0, region);
+    let region = weighted_index(REGIONS.iter().map(|r| r.1), 1.0, region);
     let family = family < 0.22;
     let mass = math::exp(3.288 + 0.16 * normal(mass) + 0.002 * (age.min(70.0) - 54.0));
-    Patient {
+    PatientState {
         index,
         birth: AS_OF - (age * 365.25) as i32,
         male,
         region,
-        smoking: pick(SMOKING.iter().map(|s| s.1), 1.0, smoking),
-        height_cm: whole(if male { 177.0 } else { 164.0 } + 6.5 * normal(height)).clamp(140.0, 210.0),
+        smoking: weighted_index(SMOKING.iter().map(|s| s.1), 1.0, smoking),
+        height_cm: round_half_up(if male { 177.0 } else { 164.0 } + 6.5 * normal(height)).clamp(140.0, 210.0),
         family,
         family_known: (unknown >= 0.08).then_some(family),
         age,
         bmi: (mass + REGIONS[region].2).clamp(16.0, 58.0),
         steroid: steroid < 0.06,
-        ..nobody()
+        ..zeroed_patient()
     }
 }
 
 /// Samples the true lab values and blood pressure, without measurement error.
-fn measure(patient: &mut Patient, draws: &Draws<'_>) {
+fn sample_clinical_values(patient: &mut PatientState, draws: &UniformDraws<'_>) {
     let (metabolism, trend) = draws.pair(slot::METABOLISM);
     let (hdl, triglycerides) = draws.pair(slot::LIPIDS);
     let (systolic, diastolic) = draws.pair(slot::PRESSURE);
@@ -165,7 +165,7 @@ fn measure(patient: &mut Patient, draws: &Draws<'_>) {
 }
 
 /// Returns the logit of a diagnosis within five years, given the patient's state.
-fn logit(p: &Patient) -> f64 {
+fn logit(p: &PatientState) -> f64 {
     let yes = |condition: bool, weight: f64| if condition { weight } else { 0.0 };
     -3.15 + 0.035 * (p.age - 54.0) + 0.075 * (p.bmi - 27.0) + 2.3 * (p.hba1c - 5.45) + 0.03 * (p.glucose - 94.0)
         - 0.015 * (p.hdl - 52.0)
@@ -177,20 +177,20 @@ fn logit(p: &Patient) -> f64 {
 }
 
 /// Standard deviation of the noise in the logit, which no table explains.
-const UNEXPLAINED: f64 = 0.4;
+const LOGIT_NOISE_STD: f64 = 0.4;
 
-fn diagnosis(logit: f64, draws: &Draws<'_>) -> Option<i32> {
+fn diagnosis(logit: f64, draws: &UniformDraws<'_>) -> Option<i32> {
     let (noise, outcome) = draws.pair(slot::OUTCOME);
     let (day, later) = draws.pair(slot::DIAGNOSIS);
     let days = |from: i32, days: i32| from + (day * f64::from(days)) as i32;
-    if outcome < math::sigmoid(logit + UNEXPLAINED * normal(noise)) {
+    if outcome < math::sigmoid(logit + LOGIT_NOISE_STD * normal(noise)) {
         return Some(days(AS_OF, HORIZON - AS_OF));
     }
     (later < 0.02).then(|| days(HORIZON, 365))
 }
 
-fn nobody() -> Patient {
-    Patient {
+fn zeroed_patient() -> PatientState {
+    PatientState {
         index: 0,
         birth: 0,
         male: false,

@@ -4,10 +4,10 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 
 use super::super::arrays::{
-    self, dates, dates_or_null, floats, floats_or_null, ints_or_null, longs, moments, texts, truths_or_null,
+    self, booleans_or_null, dates, dates_or_null, floats, floats_or_null, ints_or_null, longs, strings, timestamps,
 };
-use super::history::{CODES, DRUGS, Diagnosis, LabResult, Medication, TESTS, Visit};
-use super::patient::{Patient, REGIONS, SMOKING};
+use super::history::{CODES, DRUGS, DiagnosisRecord, LabResult, MedicationRecord, PatientVisit, TESTS};
+use super::patient::{PatientState, REGIONS, SMOKING};
 
 /// Returns the schema of `patients`, which holds demographics.
 pub fn patients_schema() -> SchemaRef {
@@ -23,15 +23,15 @@ pub fn patients_schema() -> SchemaRef {
 }
 
 /// Converts patients to a record batch with [`patients_schema`].
-pub fn patients(rows: &[Patient]) -> anyhow::Result<RecordBatch> {
+pub fn patients(rows: &[PatientState]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
-        longs(rows.iter().map(Patient::id)),
+        longs(rows.iter().map(PatientState::id)),
         dates(rows.iter().map(|r| r.birth)),
-        texts(rows.iter().map(|r| if r.male { "male" } else { "female" })),
-        texts(rows.iter().map(|r| REGIONS[r.region].0)),
-        texts(rows.iter().map(|r| SMOKING[r.smoking].0)),
+        strings(rows.iter().map(|r| if r.male { "male" } else { "female" })),
+        strings(rows.iter().map(|r| REGIONS[r.region].0)),
+        strings(rows.iter().map(|r| SMOKING[r.smoking].0)),
         floats(rows.iter().map(|r| r.height_cm)),
-        truths_or_null(rows.iter().map(|r| r.family_known)),
+        booleans_or_null(rows.iter().map(|r| r.family_known)),
     ];
     Ok(RecordBatch::try_new(patients_schema(), columns)?)
 }
@@ -41,7 +41,7 @@ pub fn visits_schema() -> SchemaRef {
     arrays::schema(&[
         ("visit_id", DataType::Int64, false),
         ("patient_id", DataType::Int64, false),
-        ("at", arrays::moment(), false),
+        ("at", arrays::timestamp_type(), false),
         ("systolic", DataType::Int32, true),
         ("diastolic", DataType::Int32, true),
         ("weight_kg", DataType::Float64, true),
@@ -49,11 +49,11 @@ pub fn visits_schema() -> SchemaRef {
 }
 
 /// Converts visits to a record batch with [`visits_schema`].
-pub fn visits(rows: &[Visit]) -> anyhow::Result<RecordBatch> {
+pub fn visits(rows: &[PatientVisit]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.patient)),
-        moments(rows.iter().map(|r| r.at_us)),
+        timestamps(rows.iter().map(|r| r.at_us)),
         ints_or_null(rows.iter().map(|r| r.systolic)),
         ints_or_null(rows.iter().map(|r| r.diastolic)),
         floats_or_null(rows.iter().map(|r| r.weight_kg)),
@@ -66,7 +66,7 @@ pub fn lab_results_schema() -> SchemaRef {
     arrays::schema(&[
         ("lab_id", DataType::Int64, false),
         ("patient_id", DataType::Int64, false),
-        ("at", arrays::moment(), false),
+        ("at", arrays::timestamp_type(), false),
         ("test", DataType::Utf8, false),
         ("value", DataType::Float64, true),
     ])
@@ -77,8 +77,8 @@ pub fn lab_results(rows: &[LabResult]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.patient)),
-        moments(rows.iter().map(|r| r.at_us)),
-        texts(rows.iter().map(|r| TESTS[r.test].0)),
+        timestamps(rows.iter().map(|r| r.at_us)),
+        strings(rows.iter().map(|r| TESTS[r.test].0)),
         floats_or_null(rows.iter().map(|r| r.value)),
     ];
     Ok(RecordBatch::try_new(lab_results_schema(), columns)?)
@@ -96,11 +96,11 @@ pub fn medications_schema() -> SchemaRef {
 }
 
 /// Converts medications to a record batch with [`medications_schema`].
-pub fn medications(rows: &[Medication]) -> anyhow::Result<RecordBatch> {
+pub fn medications(rows: &[MedicationRecord]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.patient)),
-        texts(rows.iter().map(|r| DRUGS[r.drug])),
+        strings(rows.iter().map(|r| DRUGS[r.drug])),
         dates(rows.iter().map(|r| r.started)),
         dates_or_null(rows.iter().map(|r| r.stopped)),
     ];
@@ -118,11 +118,11 @@ pub fn diagnoses_schema() -> SchemaRef {
 }
 
 /// Converts diagnoses to a record batch with [`diagnoses_schema`].
-pub fn diagnoses(rows: &[Diagnosis]) -> anyhow::Result<RecordBatch> {
+pub fn diagnoses(rows: &[DiagnosisRecord]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.patient)),
-        texts(rows.iter().map(|r| CODES[r.code])),
+        strings(rows.iter().map(|r| CODES[r.code])),
         dates(rows.iter().map(|r| r.day)),
     ];
     Ok(RecordBatch::try_new(diagnoses_schema(), columns)?)

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::history::{CODES, DAYS, DRUGS, FIRST_DAY, TESTS};
-use super::patient::{AS_OF, HORIZON, Patient};
+use super::patient::{AS_OF, HORIZON, PatientState};
 use super::*;
 
-fn within(what: &str, value: f64, range: Range<f64>) {
+fn assert_in_range(what: &str, value: f64, range: Range<f64>) {
     assert!(range.contains(&value), "{what} is {value}, not in {range:?}");
 }
 
@@ -15,8 +15,8 @@ fn share<T>(rows: &[T], condition: impl Fn(&T) -> bool) -> f64 {
     rows.iter().filter(|r| condition(r)).count() as f64 / rows.len() as f64
 }
 
-fn patients(seed: u64, n: u64) -> (Histories, Vec<Patient>) {
-    let histories = Histories::new(seed);
+fn patients(seed: u64, n: u64) -> (RecordGenerator, Vec<PatientState>) {
+    let histories = RecordGenerator::new(seed);
     let patients = (0..n).map(|index| histories.patient(index)).collect();
     (histories, patients)
 }
@@ -32,12 +32,12 @@ fn auc(scores: &[(f64, bool)]) -> f64 {
 
 /// The AUC of the true risk is an upper bound for any model. `examples/diabetes-risk/README.md` quotes it.
 #[test]
-fn the_true_risk_has_the_stated_auc() {
+fn true_risk_has_the_documented_auc() {
     for seed in [0, 1, 7] {
         let (_, patients) = patients(seed, 40_000);
-        within("diabetes", share(&patients, Patient::diabetes), 0.095..0.12);
+        assert_in_range("diabetes", share(&patients, PatientState::diabetes), 0.095..0.12);
         let scores: Vec<(f64, bool)> = patients.iter().map(|p| (p.logit, p.diabetes())).collect();
-        within("the attainable auc", auc(&scores), 0.805..0.830);
+        assert_in_range("the attainable auc", auc(&scores), 0.805..0.830);
     }
 }
 
@@ -48,31 +48,31 @@ fn patients_are_in_their_ranges() {
     assert!(patients.iter().all(|p| (16.0..=58.0).contains(&p.bmi) && (140.0..=210.0).contains(&p.height_cm)));
     assert!(patients.iter().all(|p| (4.2..=6.6).contains(&p.hba1c) && (20.0..=110.0).contains(&p.hdl)));
     assert!(patients.iter().all(|p| p.diagnosed.is_none_or(|day| (AS_OF..HORIZON + 365).contains(&day))));
-    within("unknown family", share(&patients, |p| p.family_known.is_none()), 0.07..0.09);
-    within("men", share(&patients, |p| p.male), 0.46..0.50);
-    within("diagnosed too late", share(&patients, |p| p.diagnosed.is_some() && !p.diabetes()), 0.012..0.024);
+    assert_in_range("unknown family", share(&patients, |p| p.family_known.is_none()), 0.07..0.09);
+    assert_in_range("men", share(&patients, |p| p.male), 0.46..0.50);
+    assert_in_range("diagnosed too late", share(&patients, |p| p.diagnosed.is_some() && !p.diabetes()), 0.012..0.024);
 }
 
 #[test]
-fn histories_are_in_their_ranges_and_miss_what_is_stated() {
+fn records_have_expected_ranges_and_null_rates() {
     let (histories, patients) = patients(3, 5_000);
     let moments = i64::from(FIRST_DAY) * 86_400_000_000..i64::from(FIRST_DAY + DAYS) * 86_400_000_000;
     let visits: Vec<_> = patients.iter().flat_map(|p| histories.visits(p)).collect();
-    within("visits of a patient", visits.len() as f64 / 5_000.0, 6.5..7.5);
+    assert_in_range("visits of a patient", visits.len() as f64 / 5_000.0, 6.5..7.5);
     assert!(visits.iter().all(|v| moments.contains(&v.at_us)));
     assert!(visits.iter().all(|v| v.systolic.is_none_or(|s| (50..=260).contains(&s))));
     assert!(visits.iter().all(|v| v.weight_kg.is_none_or(|w| (25.0..=260.0).contains(&w))));
-    within("no pressure", share(&visits, |v| v.systolic.is_none()), 0.025..0.035);
-    within("no weight", share(&visits, |v| v.weight_kg.is_none()), 0.052..0.068);
+    assert_in_range("no pressure", share(&visits, |v| v.systolic.is_none()), 0.025..0.035);
+    assert_in_range("no weight", share(&visits, |v| v.weight_kg.is_none()), 0.052..0.068);
 
     let labs: Vec<_> = patients.iter().flat_map(|p| histories.lab_results(p)).collect();
     assert!(labs.iter().all(|l| moments.contains(&l.at_us) && l.value.is_none_or(|v| (3.8..=1_500.0).contains(&v))));
-    within("lost samples", share(&labs, |l| l.value.is_none()), 0.017..0.023);
+    assert_in_range("lost samples", share(&labs, |l| l.value.is_none()), 0.017..0.023);
     let cutoff = i64::from(AS_OF) * 86_400_000_000;
     for (test, missing) in [(0, 0.05..0.11), (1, 0.04..0.09), (2, 0.10..0.17), (3, 0.10..0.17)] {
         let known: BTreeSet<i64> =
             labs.iter().filter(|l| l.test == test && l.at_us < cutoff && l.value.is_some()).map(|l| l.patient).collect();
-        within(TESTS[test].0, 1.0 - known.len() as f64 / 5_000.0, missing);
+        assert_in_range(TESTS[test].0, 1.0 - known.len() as f64 / 5_000.0, missing);
     }
 }
 
@@ -81,7 +81,7 @@ fn medications_agree_with_the_risk() {
     let (histories, patients) = patients(4, 5_000);
     for patient in &patients {
         let drugs = histories.medications(patient);
-        let active = |m: &history::Medication| m.started < AS_OF && m.stopped.is_none_or(|day| day >= AS_OF);
+        let active = |m: &history::MedicationRecord| m.started < AS_OF && m.stopped.is_none_or(|day| day >= AS_OF);
         assert_eq!(drugs.iter().any(|m| m.drug == 0 && active(m)), patient.steroid);
         assert!(drugs.iter().all(|m| m.started < AS_OF && m.stopped.is_none_or(|day| day > m.started)));
         assert!(drugs.iter().all(|m| m.drug < DRUGS.len()));

@@ -3,8 +3,8 @@
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 
-use super::super::arrays::{self, floats, floats_or_null, ints, longs, texts, truths};
-use super::Shown;
+use super::super::arrays::{self, booleans, floats, floats_or_null, ints, longs, strings};
+use super::SearchResultRow;
 
 /// Returns the schema: 22 columns, of which three are nullable.
 pub fn schema() -> SchemaRef {
@@ -35,19 +35,19 @@ pub fn schema() -> SchemaRef {
 }
 
 /// Converts rows to a record batch with [`schema`].
-pub fn batch(rows: &[Shown]) -> anyhow::Result<RecordBatch> {
+pub fn batch(rows: &[SearchResultRow]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.query)),
         ints(rows.iter().map(|r| r.grade)),
-        texts(rows.iter().map(|r| r.topic)),
+        strings(rows.iter().map(|r| r.topic)),
         ints(rows.iter().map(|r| r.words)),
         floats(rows.iter().map(|r| r.volume)),
         floats(rows.iter().map(|r| r.title_match)),
         floats(rows.iter().map(|r| r.body_match)),
         floats(rows.iter().map(|r| r.anchor_match)),
-        truths(rows.iter().map(|r| r.exact_phrase)),
-        truths(rows.iter().map(|r| r.same_topic)),
+        booleans(rows.iter().map(|r| r.exact_phrase)),
+        booleans(rows.iter().map(|r| r.same_topic)),
         floats(rows.iter().map(|r| r.clicks)),
         floats_or_null(rows.iter().map(|r| r.click_rate)),
         floats_or_null(rows.iter().map(|r| r.rating)),

@@ -15,29 +15,31 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_learn::math;
 
-use super::Table;
-use super::draw::{Draws, Keys, below, exponential, hundredths, normal, pick, poisson, whole};
+use super::TableGenerator;
+use super::sampling::{
+    RandomStreams, UniformDraws, exponential, hundredths, normal, poisson, round_half_up, uniform_index, weighted_index,
+};
 
 /// Table names.
 pub const TABLES: &[&str] = &["results"];
 
 /// Returns the table generator for `rows` queries.
-pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
-    vec![Box::new(Results { queries: rows, search: Search::new(seed) })]
+pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
+    vec![Box::new(Results { queries: rows, search: SearchSampler::new(seed) })]
 }
 
 /// Query topics, with their fraction of queries and the weights of freshness and price.
-pub const TOPICS: [Topic; 6] = [
-    Topic { name: "electronics", share: 0.28, fresh: 0.5, price: 0.6 },
-    Topic { name: "clothing", share: 0.24, fresh: 0.3, price: 0.4 },
-    Topic { name: "home", share: 0.18, fresh: 0.0, price: 0.5 },
-    Topic { name: "books", share: 0.12, fresh: 0.2, price: 0.1 },
-    Topic { name: "news", share: 0.10, fresh: 1.2, price: 0.0 },
-    Topic { name: "services", share: 0.08, fresh: 0.1, price: 0.3 },
+pub const TOPICS: [QueryTopic; 6] = [
+    QueryTopic { name: "electronics", share: 0.28, fresh: 0.5, price: 0.6 },
+    QueryTopic { name: "clothing", share: 0.24, fresh: 0.3, price: 0.4 },
+    QueryTopic { name: "home", share: 0.18, fresh: 0.0, price: 0.5 },
+    QueryTopic { name: "books", share: 0.12, fresh: 0.2, price: 0.1 },
+    QueryTopic { name: "news", share: 0.10, fresh: 1.2, price: 0.0 },
+    QueryTopic { name: "services", share: 0.08, fresh: 0.1, price: 0.3 },
 ];
 
 /// A query topic.
-pub struct Topic {
+pub struct QueryTopic {
     /// Value of the `topic` column.
     pub name: &'static str,
     /// Fraction of queries with this topic.
@@ -55,7 +57,7 @@ const GRADES: [f64; 4] = [0.35, 1.15, 1.95, 2.75];
 
 /// A search query.
 #[derive(Debug, Clone, Copy)]
-pub struct Query {
+pub struct SearchQuery {
     index: u64,
     /// Index into [`TOPICS`].
     pub topic: usize,
@@ -67,121 +69,122 @@ pub struct Query {
     /// Scale factor of the query's match scores.
     scale: f64,
     /// Median price of the retrieved documents.
-    usual_price: f64,
+    typical_price: f64,
 }
 
 /// The latent attributes of a document retrieved for a query.
 #[derive(Debug, Clone, Copy)]
-pub struct Document {
-    query: Query,
+pub struct SearchDocument {
+    query: SearchQuery,
     number: u64,
     title: f64,
     body: f64,
     anchors: f64,
     same_topic: bool,
     /// Popularity as a standard normal score.
-    liked: f64,
+    popularity: f64,
     age_days: f64,
     price: f64,
     noise: f64,
 }
 
-impl Query {
+impl SearchQuery {
     /// Returns the one-based query ID.
     pub fn id(&self) -> i64 {
         self.index as i64 + 1
     }
 }
 
-impl Document {
+impl SearchDocument {
     /// Returns the document's latent relevance to its query. The columns only show noisy versions of its components.
     pub fn utility(&self) -> f64 {
         let topic = &TOPICS[self.query.topic];
         let fresh = math::exp(-self.age_days / 60.0) - 0.4;
-        let cheap = math::ln(self.query.usual_price / self.price);
+        let cheap = math::ln(self.query.typical_price / self.price);
         let matched = 2.2 * self.title + 1.1 * self.body + 0.5 * self.anchors + 1.2 * self.title * self.body - 2.1;
         let topical = if self.same_topic { 0.4 } else { -0.9 };
-        matched + topical + 0.45 * self.liked + topic.fresh * fresh + topic.price * cheap + self.noise
+        matched + topical + 0.45 * self.popularity + topic.fresh * fresh + topic.price * cheap + self.noise
     }
 
     /// Returns the relevance grade from 0 to 4.
     pub fn grade(&self) -> i32 {
         let utility = self.utility();
-        GRADES.iter().filter(|least| utility >= **least).count() as i32
+        GRADES.iter().filter(|threshold| utility >= **threshold).count() as i32
     }
 }
 
 /// Generates queries, documents and their observed features.
-pub struct Search {
-    queries: Keys<3>,
-    documents: Keys<4>,
-    seen: Keys<8>,
+pub struct SearchSampler {
+    queries: RandomStreams<3>,
+    documents: RandomStreams<4>,
+    observations: RandomStreams<8>,
 }
 
-impl Search {
+impl SearchSampler {
     /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
         Self {
-            queries: Keys::new(seed, "search-ranking queries"),
-            documents: Keys::new(seed, "search-ranking documents"),
-            seen: Keys::new(seed, "search-ranking what is seen"),
+            queries: RandomStreams::new(seed, "search-ranking queries"),
+            documents: RandomStreams::new(seed, "search-ranking documents"),
+            observations: RandomStreams::new(seed, "search-ranking what is seen"),
         }
     }
 
     /// Returns the query with the given zero-based index.
-    pub fn query(&self, index: u64) -> Query {
+    pub fn query(&self, index: u64) -> SearchQuery {
         let draws = self.queries.at(index);
         let ((topic, documents), (words, volume), (scale, price)) = (draws.pair(0), draws.pair(1), draws.pair(2));
-        Query {
+        SearchQuery {
             index,
-            topic: pick(TOPICS.iter().map(|t| t.share), 1.0, topic),
-            documents: DOCUMENTS.start + below(DOCUMENTS.end - DOCUMENTS.start, documents),
+            topic: weighted_index(TOPICS.iter().map(|t| t.share), 1.0, topic),
+            documents: DOCUMENTS.start + uniform_index(DOCUMENTS.end - DOCUMENTS.start, documents),
             words: 1 + poisson(1.8, words).min(8),
-            volume: whole(math::exp(4.0 + 1.8 * normal(volume))),
+            volume: round_half_up(math::exp(4.0 + 1.8 * normal(volume))),
             scale: math::exp(2.0 + 0.5 * normal(scale)),
-            usual_price: math::exp(3.5 + 1.1 * normal(price)),
+            typical_price: math::exp(3.5 + 1.1 * normal(price)),
         }
     }
 
     /// Returns the documents retrieved for a query.
-    pub fn documents(&self, query: Query) -> impl Iterator<Item = Document> + '_ {
+    pub fn documents(&self, query: SearchQuery) -> impl Iterator<Item = SearchDocument> + '_ {
         (0..query.documents).map(move |number| self.document(query, number))
     }
 
-    fn document(&self, query: Query, number: u64) -> Document {
+    fn document(&self, query: SearchQuery, number: u64) -> SearchDocument {
         let draws = self.documents.at(counter(query, number));
         let ((title, body), (anchors, topic), (liked, age), (price, noise)) =
             (draws.pair(0), draws.pair(1), draws.pair(2), draws.pair(3));
         // The body match is correlated with the title match.
         let title = title * title;
-        Document {
+        SearchDocument {
             query,
             number,
             title,
             body: 0.5 * title + 0.5 * body,
             anchors: anchors * anchors,
             same_topic: topic < 0.8,
-            liked: normal(liked),
+            popularity: normal(liked),
             age_days: exponential(120.0, age),
-            price: query.usual_price * math::exp(0.5 * normal(price)),
+            price: query.typical_price * math::exp(0.5 * normal(price)),
             noise: 0.45 * normal(noise),
         }
     }
 
-    fn seen(&self, document: &Document) -> Draws<'_> {
-        self.seen.at(counter(document.query, document.number))
+    fn observation_draws(&self, document: &SearchDocument) -> UniformDraws<'_> {
+        self.observations.at(counter(document.query, document.number))
     }
 
     /// Returns the row for a document: its label and noisy observed features.
-    pub fn result(&self, document: &Document) -> Shown {
-        let (draws, query) = (self.seen(document), &document.query);
+    pub fn observe(&self, document: &SearchDocument) -> SearchResultRow {
+        let (draws, query) = (self.observation_draws(document), &document.query);
         let ((a, b), (c, d), (e, f)) = (draws.pair(0), draws.pair(1), draws.pair(2));
         let ((g, h), (i, j), (k, l)) = (draws.pair(3), draws.pair(4), draws.pair(5));
         let ((m, n), (o, p)) = (draws.pair(6), draws.pair(7));
-        let clicks = whole(math::exp(2.0 + 0.9 * document.liked + 0.3 * math::ln(1.0 + query.volume) + 0.6 * normal(c)));
-        let reviews = f64::from(poisson(6.0 + 4.0 * math::exp(0.3 * document.liked), e));
-        let rating = (3.7 + 0.6 * document.liked + 0.4 * normal(f)).clamp(1.0, 5.0);
-        Shown {
+        let clicks =
+            round_half_up(math::exp(2.0 + 0.9 * document.popularity + 0.3 * math::ln(1.0 + query.volume) + 0.6 * normal(c)));
+        let reviews = f64::from(poisson(6.0 + 4.0 * math::exp(0.3 * document.popularity), e));
+        let rating = (3.7 + 0.6 * document.popularity + 0.4 * normal(f)).clamp(1.0, 5.0);
+        SearchResultRow {
             id: counter(*query, document.number) as i64 + 1,
             query: query.id(),
             grade: document.grade(),
@@ -194,27 +197,27 @@ impl Search {
             exact_phrase: document.title > 0.8 && d < 0.7,
             same_topic: document.same_topic != (h < 0.05),
             clicks,
-            click_rate: (i > 0.15).then(|| hundredths(100.0 * math::sigmoid(0.7 * document.liked + 0.5 * normal(j) - 3.0))),
+            click_rate: (i > 0.15).then(|| hundredths(100.0 * math::sigmoid(0.7 * document.popularity + 0.5 * normal(j) - 3.0))),
             rating: (reviews >= 4.0).then(|| hundredths(rating)),
             reviews: reviews as i32,
-            age_days: (k > 0.06).then(|| whole(document.age_days)),
+            age_days: (k > 0.06).then(|| round_half_up(document.age_days)),
             price: hundredths(document.price),
-            inlinks: whole(exponential(30.0, l)),
+            inlinks: round_half_up(exponential(30.0, l)),
             spam_score: hundredths(m * m * m),
-            load_ms: whole(80.0 + exponential(200.0, n)),
-            length: whole(math::exp(6.0 + 0.8 * normal(o))),
-            shelf: below(50, p) as i32,
+            load_ms: round_half_up(80.0 + exponential(200.0, n)),
+            length: round_half_up(math::exp(6.0 + 0.8 * normal(o))),
+            shelf: uniform_index(50, p) as i32,
         }
     }
 }
 
 /// Returns the global index of a document. Each query has a range of 64 indices.
-fn counter(query: Query, number: u64) -> u64 {
+fn counter(query: SearchQuery, number: u64) -> u64 {
     query.index * 64 + number
 }
 
 /// One row of the table: the observed features of a document and its query.
-pub struct Shown {
+pub struct SearchResultRow {
     id: i64,
     query: i64,
     grade: i32,
@@ -242,10 +245,10 @@ pub struct Shown {
 /// Generator of the `results` table. A unit is a query.
 struct Results {
     queries: u64,
-    search: Search,
+    search: SearchSampler,
 }
 
-impl Table for Results {
+impl TableGenerator for Results {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -268,7 +271,7 @@ impl Table for Results {
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
         let documents = units.flat_map(|index| self.search.documents(self.search.query(index)));
-        columns::batch(&documents.map(|document| self.search.result(&document)).collect::<Vec<_>>())
+        columns::batch(&documents.map(|document| self.search.observe(&document)).collect::<Vec<_>>())
     }
 }
 
@@ -277,18 +280,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_and_grades_are_as_stated() {
-        let search = Search::new(7);
-        let queries: Vec<Query> = (0..3_000).map(|index| search.query(index)).collect();
+    fn query_sizes_and_grade_distribution_are_in_range() {
+        let search = SearchSampler::new(7);
+        let queries: Vec<SearchQuery> = (0..3_000).map(|index| search.query(index)).collect();
         assert!(queries.iter().all(|q| DOCUMENTS.contains(&q.documents) && (1..=9).contains(&q.words)));
-        let documents: Vec<Document> = queries.iter().flat_map(|q| search.documents(*q)).collect();
+        let documents: Vec<SearchDocument> = queries.iter().flat_map(|q| search.documents(*q)).collect();
         let mean = documents.len() as f64 / queries.len() as f64;
         assert!((31.0..34.0).contains(&mean), "{mean} documents a query");
         let share = |grade: i32| documents.iter().filter(|d| d.grade() == grade).count() as f64 / documents.len() as f64;
         let shares: Vec<f64> = (0..5).map(share).collect();
         assert!(shares[0] > 0.4 && shares[0] < 0.75 && shares.windows(2).all(|s| s[0] > s[1]) && shares[4] > 0.01, "{shares:?}");
-        let searched = |q: &Query| search.documents(*q).any(|d| d.grade() > 0);
-        let found = queries.iter().filter(|q| searched(q)).count() as f64 / queries.len() as f64;
+        let has_relevant_result = |q: &SearchQuery| search.documents(*q).any(|d| d.grade() > 0);
+        let found = queries.iter().filter(|q| has_relevant_result(q)).count() as f64 / queries.len() as f64;
         assert!(found > 0.97 && found < 1.0, "{found} of the queries have something relevant");
     }
 

@@ -1,10 +1,10 @@
 //! Fictional fleet for `vehicle-sensors`: van models, depots, maintenance types, fault codes, and the static attributes
 //! of each vehicle.
 
-use super::super::draw::{Keys, below, normal, pick};
+use super::super::sampling::{RandomStreams, normal, uniform_index, weighted_index};
 
 /// A van model.
-pub struct Model {
+pub struct VanModel {
     /// Value of the `model` column.
     pub name: &'static str,
     /// Fraction of the fleet; the fractions sum to 1.
@@ -20,11 +20,11 @@ pub struct Model {
 }
 
 /// All models.
-pub const MODELS: [Model; 4] = [
-    Model { name: "atlas", share: 0.35, belt_km: 17_000.0, vibration: 0.0, gearing: 17.0, payload_kg: 1_200 },
-    Model { name: "brisk", share: 0.30, belt_km: 15_000.0, vibration: 0.3, gearing: 19.5, payload_kg: 900 },
-    Model { name: "carrier", share: 0.20, belt_km: 19_000.0, vibration: 0.5, gearing: 15.5, payload_kg: 1_800 },
-    Model { name: "dart", share: 0.15, belt_km: 16_000.0, vibration: -0.2, gearing: 20.5, payload_kg: 650 },
+pub const MODELS: [VanModel; 4] = [
+    VanModel { name: "atlas", share: 0.35, belt_km: 17_000.0, vibration: 0.0, gearing: 17.0, payload_kg: 1_200 },
+    VanModel { name: "brisk", share: 0.30, belt_km: 15_000.0, vibration: 0.3, gearing: 19.5, payload_kg: 900 },
+    VanModel { name: "carrier", share: 0.20, belt_km: 19_000.0, vibration: 0.5, gearing: 15.5, payload_kg: 1_800 },
+    VanModel { name: "dart", share: 0.15, belt_km: 16_000.0, vibration: -0.2, gearing: 20.5, payload_kg: 650 },
 ];
 
 /// Depots, with their fraction of the fleet and their fraction of urban driving.
@@ -32,7 +32,7 @@ pub const DEPOTS: [(&str, f64, f64); 5] =
     [("airport", 0.20, 0.25), ("centre", 0.25, 0.70), ("harbour", 0.20, 0.45), ("north", 0.15, 0.35), ("south", 0.20, 0.40)];
 
 /// Maintenance types with their typical cost.
-pub const WORK: [(&str, f64); 4] = [("drive_belt", 420.0), ("oil", 160.0), ("tyres", 780.0), ("inspection", 90.0)];
+pub const MAINTENANCE_TYPES: [(&str, f64); 4] = [("drive_belt", 420.0), ("oil", 160.0), ("tyres", 780.0), ("inspection", 90.0)];
 /// Index of `drive_belt`.
 pub const BELT: usize = 0;
 
@@ -41,7 +41,7 @@ pub const FAULTS: [&str; 3] = ["P0562", "P0217", "P0420"];
 
 /// The static attributes of one vehicle.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Vehicle {
+pub struct FleetVehicle {
     /// One-based vehicle ID.
     pub id: i64,
     /// Index into [`MODELS`].
@@ -59,28 +59,28 @@ pub struct Vehicle {
 }
 
 /// Generates vehicles from a seed.
-pub struct Vehicles(Keys<4>);
+pub struct VehicleSampler(RandomStreams<4>);
 
-impl Vehicles {
+impl VehicleSampler {
     /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
-        Self(Keys::new(seed, "generate vehicle-sensors vehicle"))
+        Self(RandomStreams::new(seed, "generate vehicle-sensors vehicle"))
     }
 
     /// Returns the vehicle with the given zero-based index.
-    pub fn at(&self, index: u64) -> Vehicle {
+    pub fn at(&self, index: u64) -> FleetVehicle {
         let draws = self.0.at(index);
         let (model, depot) = draws.pair(0);
         let (year, shift) = draws.pair(1);
         let (vibration, km) = draws.pair(2);
-        let year = 2_018 + below(8, year) as i32;
-        Vehicle {
+        let year = 2_018 + uniform_index(8, year) as i32;
+        FleetVehicle {
             id: index as i64 + 1,
-            model: pick(MODELS.iter().map(|m| m.share), 1.0, model),
+            model: weighted_index(MODELS.iter().map(|m| m.share), 1.0, model),
             year,
-            depot: pick(DEPOTS.iter().map(|d| d.1), 1.0, depot),
+            depot: weighted_index(DEPOTS.iter().map(|d| d.1), 1.0, depot),
             vibration: 0.08 * normal(vibration),
-            shift_minutes: below(90, shift) as i64,
+            shift_minutes: uniform_index(90, shift) as i64,
             odometer_km: 30_000.0 + 45_000.0 * f64::from(2_025 - year) * (0.8 + 0.4 * km),
         }
     }
@@ -95,6 +95,6 @@ mod tests {
         let close = |sum: f64| assert!((sum - 1.0).abs() < 1e-9, "{sum}");
         close(MODELS.iter().map(|m| m.share).sum());
         close(DEPOTS.iter().map(|d| d.1).sum());
-        assert_eq!(WORK[BELT].0, "drive_belt");
+        assert_eq!(MAINTENANCE_TYPES[BELT].0, "drive_belt");
     }
 }

@@ -16,42 +16,45 @@ use std::ops::Range;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
-use self::series::Fleet;
-use super::{Layout, Table};
+use self::series::FleetSimulator;
+use super::{TableGenerator, TableLayout};
 
 /// Table names.
 pub const TABLES: &[&str] = &["readings", "vehicles", "maintenance"];
 
 /// Returns the table generators for `rows` readings.
-pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
-    let kinds = [Kind::Readings, Kind::Vehicles, Kind::Maintenance];
-    kinds.into_iter().map(|kind| Box::new(Part { kind, fleet: Fleet::new(rows, seed) }) as Box<dyn Table>).collect()
+pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
+    let kinds = [FleetTable::Readings, FleetTable::Vehicles, FleetTable::Maintenance];
+    kinds
+        .into_iter()
+        .map(|kind| Box::new(FleetTableGenerator { kind, fleet: FleetSimulator::new(rows, seed) }) as Box<dyn TableGenerator>)
+        .collect()
 }
 
 /// The tables of `vehicle-sensors`.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum FleetTable {
     Readings,
     Vehicles,
     Maintenance,
 }
 
 /// Generator of one of the tables. A unit is a vehicle.
-struct Part {
-    kind: Kind,
-    fleet: Fleet,
+struct FleetTableGenerator {
+    kind: FleetTable,
+    fleet: FleetSimulator,
 }
 
-impl Table for Part {
+impl TableGenerator for FleetTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[self.kind as usize]
     }
 
     fn schema(&self) -> SchemaRef {
         match self.kind {
-            Kind::Readings => tables::readings_schema(),
-            Kind::Vehicles => tables::vehicles_schema(),
-            Kind::Maintenance => tables::maintenance_schema(),
+            FleetTable::Readings => tables::readings_schema(),
+            FleetTable::Vehicles => tables::vehicles_schema(),
+            FleetTable::Maintenance => tables::maintenance_schema(),
         }
     }
 
@@ -65,24 +68,24 @@ impl Table for Part {
 
     fn rows_per_unit(&self) -> u64 {
         match self.kind {
-            Kind::Readings => self.fleet.readings_per_vehicle(),
-            Kind::Vehicles => 1,
-            Kind::Maintenance => 10,
+            FleetTable::Readings => self.fleet.readings_per_vehicle(),
+            FleetTable::Vehicles => 1,
+            FleetTable::Maintenance => 10,
         }
     }
 
-    fn layout(&self) -> Layout {
+    fn layout(&self) -> TableLayout {
         match self.kind {
-            Kind::Vehicles => Layout::Csv,
-            _ => Layout::Parquet,
+            FleetTable::Vehicles => TableLayout::Csv,
+            _ => TableLayout::Parquet,
         }
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
         match self.kind {
-            Kind::Readings => tables::readings(&units.flat_map(|v| self.fleet.series(v).readings).collect::<Vec<_>>()),
-            Kind::Vehicles => tables::vehicles(&units.map(|v| self.fleet.vehicle(v)).collect::<Vec<_>>()),
-            Kind::Maintenance => tables::maintenance(&units.flat_map(|v| self.fleet.series(v).events).collect::<Vec<_>>()),
+            FleetTable::Readings => tables::readings(&units.flat_map(|v| self.fleet.series(v).readings).collect::<Vec<_>>()),
+            FleetTable::Vehicles => tables::vehicles(&units.map(|v| self.fleet.vehicle(v)).collect::<Vec<_>>()),
+            FleetTable::Maintenance => tables::maintenance(&units.flat_map(|v| self.fleet.series(v).events).collect::<Vec<_>>()),
         }
     }
 }

@@ -6,15 +6,15 @@
 //! The workshop replaces a belt when `left_km` falls below a random threshold with mean 0 and standard deviation
 //! [`REPLACEMENT_NOISE_KM`]. This noise is unobservable, so it bounds the accuracy of any model.
 
-use super::super::draw::{Draws, Keys, exponential, hundredths, normal, tenths, whole};
-use super::fleet::{BELT, DEPOTS, MODELS, Vehicle, Vehicles, WORK};
+use super::super::sampling::{RandomStreams, UniformDraws, exponential, hundredths, normal, round_half_up, tenths};
+use super::fleet::{BELT, DEPOTS, FleetVehicle, MAINTENANCE_TYPES, MODELS, VehicleSampler};
 
 /// Standard deviation of how early or late the workshop replaces a belt, in km.
-pub const EARLY_OR_LATE_KM: f64 = 1_500.0;
+pub const REPLACEMENT_NOISE_KM: f64 = 1_500.0;
 /// Maximum belt lifetime in km. The slip is relative to it.
-const LONGEST_KM: f64 = 24_000.0;
+const MAX_BELT_KM: f64 = 24_000.0;
 /// Number of readings per vehicle, if there are enough rows for at least ten vehicles.
-const READINGS: u64 = 2_500;
+const READINGS_PER_VEHICLE: u64 = 2_500;
 /// Number of readings in a nine-hour shift.
 const READINGS_PER_DAY: u64 = 27;
 /// 2026-01-05, a Monday, in days since the Unix epoch.
@@ -22,9 +22,9 @@ pub const FIRST_DAY: i64 = 20_458;
 /// Microseconds per minute.
 const MINUTE: i64 = 60_000_000;
 /// Hours between two readings.
-const HOURS: f64 = 1.0 / 3.0;
+const READING_INTERVAL_HOURS: f64 = 1.0 / 3.0;
 /// Number of random stream counters and event IDs reserved for each vehicle.
-const EVENTS: u64 = 100_000;
+const EVENTS_PER_VEHICLE: u64 = 100_000;
 
 /// Indices of a reading's random streams. Each stream gives two uniform samples.
 mod slot {
@@ -40,7 +40,7 @@ mod slot {
 
 /// One sensor reading.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Reading {
+pub struct SensorReading {
     /// One-based ID, unique across all vehicles.
     pub id: i64,
     pub vehicle: i64,
@@ -61,7 +61,7 @@ pub struct Reading {
 
 /// One maintenance event.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Event {
+pub struct MaintenanceEvent {
     pub id: i64,
     pub vehicle: i64,
     pub at_us: i64,
@@ -73,38 +73,38 @@ pub struct Event {
 
 /// The readings and maintenance events of one vehicle, each in time order.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Series {
-    pub readings: Vec<Reading>,
-    pub events: Vec<Event>,
+pub struct VehicleSeries {
+    pub readings: Vec<SensorReading>,
+    pub events: Vec<MaintenanceEvent>,
 }
 
 /// Generates vehicles and their time series.
-pub struct Fleet {
+pub struct FleetSimulator {
     rows: u64,
-    vehicles: Vehicles,
-    reading_keys: Keys<{ slot::ALL }>,
-    belt_keys: Keys<2>,
-    event_keys: Keys<2>,
-    day_keys: Keys<1>,
+    vehicles: VehicleSampler,
+    reading_keys: RandomStreams<{ slot::ALL }>,
+    belt_keys: RandomStreams<2>,
+    event_keys: RandomStreams<2>,
+    day_keys: RandomStreams<1>,
 }
 
-impl Fleet {
+impl FleetSimulator {
     /// Creates a fleet with `rows` readings in total. Each vehicle has about 2,500, or fewer if that would leave fewer
     /// than ten vehicles.
     pub fn new(rows: u64, seed: u64) -> Self {
         Self {
             rows,
-            vehicles: Vehicles::new(seed),
-            reading_keys: Keys::new(seed, "generate vehicle-sensors reading"),
-            belt_keys: Keys::new(seed, "generate vehicle-sensors belt"),
-            event_keys: Keys::new(seed, "generate vehicle-sensors event"),
-            day_keys: Keys::new(seed, "generate vehicle-sensors day"),
+            vehicles: VehicleSampler::new(seed),
+            reading_keys: RandomStreams::new(seed, "generate vehicle-sensors reading"),
+            belt_keys: RandomStreams::new(seed, "generate vehicle-sensors belt"),
+            event_keys: RandomStreams::new(seed, "generate vehicle-sensors event"),
+            day_keys: RandomStreams::new(seed, "generate vehicle-sensors day"),
         }
     }
 
     /// Returns the number of vehicles.
     pub fn vehicles(&self) -> u64 {
-        (self.rows / READINGS).max(10).min(self.rows)
+        (self.rows / READINGS_PER_VEHICLE).max(10).min(self.rows)
     }
 
     /// Returns the maximum number of readings of any vehicle.
@@ -113,28 +113,28 @@ impl Fleet {
     }
 
     /// Returns the vehicle with the given index.
-    pub fn vehicle(&self, index: u64) -> Vehicle {
+    pub fn vehicle(&self, index: u64) -> FleetVehicle {
         self.vehicles.at(index)
     }
 
     /// Simulates the readings and maintenance events of the vehicle with the given index.
-    pub fn series(&self, index: u64) -> Series {
-        let edge = |index: u64| (u128::from(self.rows) * u128::from(index) / u128::from(self.vehicles())) as u64;
-        let mut drive = Drive::start(self, index);
-        for (n, row) in (edge(index)..edge(index + 1)).enumerate() {
-            drive.read(n as u64, row);
+    pub fn series(&self, index: u64) -> VehicleSeries {
+        let first_row = |index: u64| (u128::from(self.rows) * u128::from(index) / u128::from(self.vehicles())) as u64;
+        let mut drive = VehicleSimulation::start(self, index);
+        for (n, row) in (first_row(index)..first_row(index + 1)).enumerate() {
+            drive.add_reading(n as u64, row);
             drive.maintain();
         }
         drive.series
     }
 
     /// Samples the belt with the given sequence number for a vehicle.
-    fn belt(&self, vehicle: &Vehicle, number: u64) -> Belt {
-        let draws = self.belt_keys.at(vehicle.id as u64 * EVENTS + number);
+    fn belt(&self, vehicle: &FleetVehicle, number: u64) -> Belt {
+        let draws = self.belt_keys.at(vehicle.id as u64 * EVENTS_PER_VEHICLE + number);
         let (life, early) = draws.pair(0);
-        let life_km = (MODELS[vehicle.model].belt_km * (1.0 + 0.12 * normal(life))).clamp(9_000.0, LONGEST_KM);
-        let replaced_at = (EARLY_OR_LATE_KM * normal(early)).clamp(-4_500.0, 4_500.0);
-        Belt { number, life_km, replaced_at_km: replaced_at, used: draws.unit(1) }
+        let life_km = (MODELS[vehicle.model].belt_km * (1.0 + 0.12 * normal(life))).clamp(9_000.0, MAX_BELT_KM);
+        let replaced_at = (REPLACEMENT_NOISE_KM * normal(early)).clamp(-4_500.0, 4_500.0);
+        Belt { number, life_km, replaced_at_km: replaced_at, used: draws.uniform(1) }
     }
 }
 
@@ -151,9 +151,9 @@ struct Belt {
 }
 
 /// Simulation state of one vehicle.
-struct Drive<'a> {
-    fleet: &'a Fleet,
-    vehicle: Vehicle,
+struct VehicleSimulation<'a> {
+    fleet: &'a FleetSimulator,
+    vehicle: FleetVehicle,
     belt: Belt,
     left_km: f64,
     odometer_km: f64,
@@ -161,17 +161,17 @@ struct Drive<'a> {
     traffic: f64,
     next_oil_km: f64,
     next_tyres_km: f64,
-    series: Series,
+    series: VehicleSeries,
 }
 
-impl<'a> Drive<'a> {
+impl<'a> VehicleSimulation<'a> {
     /// Creates the state before the first reading. The first event is the earlier installation of the current belt.
-    fn start(fleet: &'a Fleet, index: u64) -> Self {
+    fn start(fleet: &'a FleetSimulator, index: u64) -> Self {
         let vehicle = fleet.vehicle(index);
         let belt = fleet.belt(&vehicle, 0);
         let done_km = belt.used * belt.life_km;
         let odometer_km = vehicle.odometer_km + done_km;
-        let (oil, tyres) = fleet.event_keys.at(vehicle.id as u64 * EVENTS).pair(0);
+        let (oil, tyres) = fleet.event_keys.at(vehicle.id as u64 * EVENTS_PER_VEHICLE).pair(0);
         let mut drive = Self {
             left_km: belt.life_km - done_km,
             belt,
@@ -181,23 +181,23 @@ impl<'a> Drive<'a> {
             next_tyres_km: odometer_km + 35_000.0 * tyres,
             vehicle,
             fleet,
-            series: Series::default(),
+            series: VehicleSeries::default(),
         };
         let days_ago = (done_km / 550.0) as i64 + 1;
-        drive.work(BELT, (FIRST_DAY - days_ago) * 1_440 * MINUTE + 1_020 * MINUTE);
+        drive.record_maintenance(BELT, (FIRST_DAY - days_ago) * 1_440 * MINUTE + 1_020 * MINUTE);
         drive.odometer_km = odometer_km;
         drive
     }
 
     /// Advances to the vehicle's `n`-th reading, whose index in the whole table is `row`.
-    fn read(&mut self, n: u64, row: u64) {
+    fn add_reading(&mut self, n: u64, row: u64) {
         let draws = self.fleet.reading_keys.at(row);
-        let (day, at_us) = self.moment(n, &draws);
+        let (day, at_us) = self.reading_time(n, &draws);
         let speed_kmh = self.speed(&draws);
-        self.odometer_km += speed_kmh * HOURS;
-        self.left_km -= speed_kmh * HOURS;
+        self.odometer_km += speed_kmh * READING_INTERVAL_HOURS;
+        self.left_km -= speed_kmh * READING_INTERVAL_HOURS;
         let ambient_c = self.ambient(day, n, &draws);
-        let reading = Reading {
+        let reading = SensorReading {
             id: row as i64 + 1,
             vehicle: self.vehicle.id,
             at_us,
@@ -206,61 +206,61 @@ impl<'a> Drive<'a> {
             rpm: self.rpm(speed_kmh, &draws),
             ambient_c: tenths(ambient_c),
             left_km: self.left_km,
-            ..self.sensed(speed_kmh, ambient_c, &draws)
+            ..self.belt_sensors(speed_kmh, ambient_c, &draws)
         };
         self.series.readings.push(reading);
     }
 
     /// Returns the time of the `n`-th reading as (days since the first day, microseconds since the Unix epoch). Shifts
     /// run from Monday to Friday, with a reading every 20 minutes.
-    fn moment(&self, n: u64, draws: &Draws<'_>) -> (i64, i64) {
-        let (workday, place) = ((n / READINGS_PER_DAY) as i64, (n % READINGS_PER_DAY) as i64);
+    fn reading_time(&self, n: u64, draws: &UniformDraws<'_>) -> (i64, i64) {
+        let (workday, position) = ((n / READINGS_PER_DAY) as i64, (n % READINGS_PER_DAY) as i64);
         let day = workday / 5 * 7 + workday % 5;
         let (_, jitter) = draws.pair(slot::DRIVING);
-        let minutes = (FIRST_DAY + day) * 1_440 + 360 + self.vehicle.shift_minutes + place * 20;
+        let minutes = (FIRST_DAY + day) * 1_440 + 360 + self.vehicle.shift_minutes + position * 20;
         (day, minutes * MINUTE + (jitter * 120.0) as i64 * 1_000_000)
     }
 
     /// Samples the mean speed since the last reading, in km/h.
-    fn speed(&mut self, draws: &Draws<'_>) -> f64 {
+    fn speed(&mut self, draws: &UniformDraws<'_>) -> f64 {
         let (traffic, _) = draws.pair(slot::DRIVING);
         self.traffic = 0.8 * self.traffic + 0.6 * normal(traffic);
         let town = DEPOTS[self.vehicle.depot].2;
         (62.0 - 34.0 * town + 19.0 * self.traffic).clamp(3.0, 118.0)
     }
 
-    fn rpm(&self, speed_kmh: f64, draws: &Draws<'_>) -> i32 {
+    fn rpm(&self, speed_kmh: f64, draws: &UniformDraws<'_>) -> i32 {
         let (_, noise) = draws.pair(slot::WEATHER);
-        whole(850.0 + MODELS[self.vehicle.model].gearing * speed_kmh + 90.0 * normal(noise)).clamp(700.0, 4_500.0) as i32
+        round_half_up(850.0 + MODELS[self.vehicle.model].gearing * speed_kmh + 90.0 * normal(noise)).clamp(700.0, 4_500.0) as i32
     }
 
     /// Samples the ambient temperature: a seasonal trend, daily weather shared by all vehicles, and a peak during the
     /// day.
-    fn ambient(&self, day: i64, n: u64, draws: &Draws<'_>) -> f64 {
+    fn ambient(&self, day: i64, n: u64, draws: &UniformDraws<'_>) -> f64 {
         let (local, _) = draws.pair(slot::WEATHER);
-        let weather = normal(self.fleet.day_keys.at(day as u64).unit(0));
+        let weather = normal(self.fleet.day_keys.at(day as u64).uniform(0));
         let noon = 1.0 - ((n % READINGS_PER_DAY) as f64 - 18.0).abs() / 18.0;
         2.0 + 0.09 * (day as f64).min(180.0) + 3.0 * weather + 5.0 * noon + 0.4 * normal(local)
     }
 
     /// Samples the sensor values that depend on the belt, some of which are missing.
-    fn sensed(&self, speed_kmh: f64, ambient_c: f64, draws: &Draws<'_>) -> Reading {
+    fn belt_sensors(&self, speed_kmh: f64, ambient_c: f64, draws: &UniformDraws<'_>) -> SensorReading {
         let (vibration, _) = draws.pair(slot::VIBRATION);
         let (coolant, _) = draws.pair(slot::COOLANT);
         let (voltage, _) = draws.pair(slot::VOLTAGE);
         let (no_coolant, no_vibration) = draws.pair(slot::MISSING);
         let (_, no_voltage) = draws.pair(slot::COOLANT);
-        let slip = 1.0 - self.left_km / LONGEST_KM;
+        let slip = 1.0 - self.left_km / MAX_BELT_KM;
         let shake = 1.1 + 0.018 * speed_kmh + MODELS[self.vehicle.model].vibration + self.vehicle.vibration;
         let vibration = shake + 2.2 * slip + 0.35 * normal(vibration);
         let coolant = 82.0 + 7.0 * slip + 0.05 * (speed_kmh - 50.0) + 0.15 * (ambient_c - 12.0) + 2.5 * normal(coolant);
         let voltage = 14.3 - 0.8 * slip + 0.1 * normal(voltage);
-        Reading {
+        SensorReading {
             coolant_c: (no_coolant >= 0.02).then(|| tenths(coolant)),
             vibration: (no_vibration >= 0.01).then(|| hundredths(vibration.max(0.1))),
             voltage: (no_voltage >= 0.005).then(|| hundredths(voltage)),
             fault: fault(slip, draws),
-            ..nothing()
+            ..zeroed_reading()
         }
     }
 
@@ -269,39 +269,39 @@ impl<'a> Drive<'a> {
         let Some(last) = self.series.readings.last() else { return };
         let at_us = last.at_us;
         if self.left_km <= self.belt.replaced_at_km {
-            self.work(BELT, at_us + 6 * MINUTE);
+            self.record_maintenance(BELT, at_us + 6 * MINUTE);
             self.belt = self.fleet.belt(&self.vehicle, self.belt.number + 1);
             self.left_km = self.belt.life_km;
         }
         if self.odometer_km >= self.next_oil_km {
-            self.work(1, at_us + 8 * MINUTE);
-            self.next_oil_km = self.odometer_km + 12_000.0 + self.spread(1_500.0);
+            self.record_maintenance(1, at_us + 8 * MINUTE);
+            self.next_oil_km = self.odometer_km + 12_000.0 + self.interval_jitter(1_500.0);
         }
         if self.odometer_km >= self.next_tyres_km {
-            self.work(2, at_us + 10 * MINUTE);
-            self.work(3, at_us + 12 * MINUTE);
-            self.next_tyres_km = self.odometer_km + 35_000.0 + self.spread(4_000.0);
+            self.record_maintenance(2, at_us + 10 * MINUTE);
+            self.record_maintenance(3, at_us + 12 * MINUTE);
+            self.next_tyres_km = self.odometer_km + 35_000.0 + self.interval_jitter(4_000.0);
         }
     }
 
     /// Samples an exponential distance with mean `mean_km`, which is added to the next service interval.
-    fn spread(&self, mean_km: f64) -> f64 {
-        exponential(mean_km, self.event_draws().unit(0))
+    fn interval_jitter(&self, mean_km: f64) -> f64 {
+        exponential(mean_km, self.event_draws().uniform(0))
     }
 
-    fn event_draws(&self) -> Draws<'_> {
-        self.fleet.event_keys.at(self.vehicle.id as u64 * EVENTS + self.series.events.len() as u64)
+    fn event_draws(&self) -> UniformDraws<'_> {
+        self.fleet.event_keys.at(self.vehicle.id as u64 * EVENTS_PER_VEHICLE + self.series.events.len() as u64)
     }
 
-    fn work(&mut self, work: usize, at_us: i64) {
-        let cost = self.event_draws().unit(1);
-        let event = Event {
-            id: self.vehicle.id * EVENTS as i64 + self.series.events.len() as i64 + 1,
+    fn record_maintenance(&mut self, work: usize, at_us: i64) {
+        let cost = self.event_draws().uniform(1);
+        let event = MaintenanceEvent {
+            id: self.vehicle.id * EVENTS_PER_VEHICLE as i64 + self.series.events.len() as i64 + 1,
             vehicle: self.vehicle.id,
             at_us,
             odometer_km: tenths(self.odometer_km),
             work,
-            cost: hundredths(WORK[work].1 * (0.85 + 0.3 * cost)),
+            cost: hundredths(MAINTENANCE_TYPES[work].1 * (0.85 + 0.3 * cost)),
         };
         self.series.events.push(event);
     }
@@ -309,7 +309,7 @@ impl<'a> Drive<'a> {
 
 /// Samples a fault code. Low voltage and overheating become likely as the belt wears out; catalyst faults occur at a
 /// constant rate.
-fn fault(slip: f64, draws: &Draws<'_>) -> Option<usize> {
+fn fault(slip: f64, draws: &UniformDraws<'_>) -> Option<usize> {
     let (low_voltage, hot) = draws.pair(slot::FAULT);
     let (_, catalyst) = draws.pair(slot::VIBRATION);
     let slip = slip.max(0.0);
@@ -323,8 +323,8 @@ fn fault(slip: f64, draws: &Draws<'_>) -> Option<usize> {
     }
 }
 
-fn nothing() -> Reading {
-    Reading {
+fn zeroed_reading() -> SensorReading {
+    SensorReading {
         id: 0,
         vehicle: 0,
         at_us: 0,

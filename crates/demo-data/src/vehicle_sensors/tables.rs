@@ -3,16 +3,16 @@
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
 
-use super::super::arrays::{self, floats, floats_or_null, ints, longs, moments, texts, texts_or_null};
-use super::fleet::{DEPOTS, FAULTS, MODELS, Vehicle, WORK};
-use super::series::{Event, Reading};
+use super::super::arrays::{self, floats, floats_or_null, ints, longs, strings, strings_or_null, timestamps};
+use super::fleet::{DEPOTS, FAULTS, FleetVehicle, MAINTENANCE_TYPES, MODELS};
+use super::series::{MaintenanceEvent, SensorReading};
 
 /// Returns the schema of `readings`, which holds the sensor values.
 pub fn readings_schema() -> SchemaRef {
     arrays::schema(&[
         ("reading_id", DataType::Int64, false),
         ("vehicle_id", DataType::Int64, false),
-        ("at", arrays::moment(), false),
+        ("at", arrays::timestamp_type(), false),
         ("odometer_km", DataType::Float64, false),
         ("speed_kmh", DataType::Float64, false),
         ("rpm", DataType::Int32, false),
@@ -25,11 +25,11 @@ pub fn readings_schema() -> SchemaRef {
 }
 
 /// Converts readings to a record batch with [`readings_schema`].
-pub fn readings(rows: &[Reading]) -> anyhow::Result<RecordBatch> {
+pub fn readings(rows: &[SensorReading]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.vehicle)),
-        moments(rows.iter().map(|r| r.at_us)),
+        timestamps(rows.iter().map(|r| r.at_us)),
         floats(rows.iter().map(|r| r.odometer_km)),
         floats(rows.iter().map(|r| r.speed_kmh)),
         ints(rows.iter().map(|r| r.rpm)),
@@ -37,7 +37,7 @@ pub fn readings(rows: &[Reading]) -> anyhow::Result<RecordBatch> {
         floats_or_null(rows.iter().map(|r| r.coolant_c)),
         floats_or_null(rows.iter().map(|r| r.vibration)),
         floats_or_null(rows.iter().map(|r| r.voltage)),
-        texts_or_null(rows.iter().map(|r| r.fault.map(|f| FAULTS[f]))),
+        strings_or_null(rows.iter().map(|r| r.fault.map(|f| FAULTS[f]))),
     ];
     Ok(RecordBatch::try_new(readings_schema(), columns)?)
 }
@@ -54,12 +54,12 @@ pub fn vehicles_schema() -> SchemaRef {
 }
 
 /// Converts vehicles to a record batch with [`vehicles_schema`].
-pub fn vehicles(rows: &[Vehicle]) -> anyhow::Result<RecordBatch> {
+pub fn vehicles(rows: &[FleetVehicle]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
-        texts(rows.iter().map(|r| MODELS[r.model].name)),
+        strings(rows.iter().map(|r| MODELS[r.model].name)),
         ints(rows.iter().map(|r| r.year)),
-        texts(rows.iter().map(|r| DEPOTS[r.depot].0)),
+        strings(rows.iter().map(|r| DEPOTS[r.depot].0)),
         ints(rows.iter().map(|r| MODELS[r.model].payload_kg)),
     ];
     Ok(RecordBatch::try_new(vehicles_schema(), columns)?)
@@ -70,7 +70,7 @@ pub fn maintenance_schema() -> SchemaRef {
     arrays::schema(&[
         ("event_id", DataType::Int64, false),
         ("vehicle_id", DataType::Int64, false),
-        ("at", arrays::moment(), false),
+        ("at", arrays::timestamp_type(), false),
         ("odometer_km", DataType::Float64, false),
         ("work", DataType::Utf8, false),
         ("cost", DataType::Float64, false),
@@ -78,13 +78,13 @@ pub fn maintenance_schema() -> SchemaRef {
 }
 
 /// Converts maintenance events to a record batch with [`maintenance_schema`].
-pub fn maintenance(rows: &[Event]) -> anyhow::Result<RecordBatch> {
+pub fn maintenance(rows: &[MaintenanceEvent]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
         longs(rows.iter().map(|r| r.vehicle)),
-        moments(rows.iter().map(|r| r.at_us)),
+        timestamps(rows.iter().map(|r| r.at_us)),
         floats(rows.iter().map(|r| r.odometer_km)),
-        texts(rows.iter().map(|r| WORK[r.work].0)),
+        strings(rows.iter().map(|r| MAINTENANCE_TYPES[r.work].0)),
         floats(rows.iter().map(|r| r.cost)),
     ];
     Ok(RecordBatch::try_new(maintenance_schema(), columns)?)

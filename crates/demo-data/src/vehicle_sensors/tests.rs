@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 
 use super::fleet::BELT;
-use super::series::{FIRST_DAY, Series};
+use super::series::{FIRST_DAY, VehicleSeries};
 use super::*;
 
-fn within(what: &str, value: f64, range: Range<f64>) {
+fn assert_in_range(what: &str, value: f64, range: Range<f64>) {
     assert!(range.contains(&value), "{what} is {value}, not in {range:?}");
 }
 
-fn all(fleet: &Fleet) -> Vec<Series> {
+fn all_series(fleet: &FleetSimulator) -> Vec<VehicleSeries> {
     (0..fleet.vehicles()).map(|v| fleet.series(v)).collect()
 }
 
 /// Returns (true remaining life, km until replacement) for each reading whose belt is later replaced.
-fn labelled(series: &Series) -> Vec<(f64, f64)> {
+fn labelled(series: &VehicleSeries) -> Vec<(f64, f64)> {
     let next = |at: i64| series.events.iter().find(|e| e.work == BELT && e.at_us > at);
     series.readings.iter().filter_map(|r| Some((r.left_km, next(r.at_us)?.odometer_km - r.odometer_km))).collect()
 }
@@ -24,24 +24,24 @@ fn labelled(series: &Series) -> Vec<(f64, f64)> {
 /// The belt's true state is the best possible predictor, because no sensor shows how early or late the workshop is.
 /// `examples/vehicle-sensors/README.md` quotes its R².
 #[test]
-fn the_true_state_has_the_stated_r2() {
+fn true_state_has_the_documented_r2() {
     for seed in [0, 1, 7] {
-        let rows: Vec<(f64, f64)> = all(&Fleet::new(500_000, seed)).iter().flat_map(labelled).collect();
+        let rows: Vec<(f64, f64)> = all_series(&FleetSimulator::new(500_000, seed)).iter().flat_map(labelled).collect();
         let n = rows.len() as f64;
-        within("the share of labelled readings", n / 500_000.0, 0.6..0.9);
+        assert_in_range("the share of labelled readings", n / 500_000.0, 0.6..0.9);
         let mean = rows.iter().map(|r| r.1).sum::<f64>() / n;
         let spread: f64 = rows.iter().map(|r| (r.1 - mean) * (r.1 - mean)).sum();
         let error: f64 = rows.iter().map(|r| (r.1 - r.0) * (r.1 - r.0)).sum();
-        within("the attainable r2", 1.0 - error / spread, 0.88..0.94);
-        within("the attainable rmse", (error / n).sqrt(), 1_350.0..1_650.0);
+        assert_in_range("the attainable r2", 1.0 - error / spread, 0.88..0.94);
+        assert_in_range("the attainable rmse", (error / n).sqrt(), 1_350.0..1_650.0);
     }
 }
 
 #[test]
-fn readings_are_in_their_ranges_and_miss_what_is_stated() {
-    let fleet = Fleet::new(60_001, 3);
+fn readings_have_expected_ranges_and_null_rates() {
+    let fleet = FleetSimulator::new(60_001, 3);
     assert_eq!(fleet.vehicles(), 24);
-    let series = all(&fleet);
+    let series = all_series(&fleet);
     let readings: Vec<_> = series.iter().flat_map(|s| s.readings.clone()).collect();
     assert_eq!(readings.len(), 60_001);
     assert!(readings.iter().zip(1..).all(|(r, id)| r.id == id));
@@ -57,20 +57,20 @@ fn readings_are_in_their_ranges_and_miss_what_is_stated() {
     assert!(readings.iter().all(|r| r.voltage.is_none_or(|v| (12.0..=15.0).contains(&v))));
     let weekday = |at_us: i64| (at_us.div_euclid(86_400_000_000) - FIRST_DAY).rem_euclid(7);
     assert!(readings.iter().all(|r| weekday(r.at_us) < 5), "vans rest at weekends");
-    let share = |condition: &dyn Fn(&series::Reading) -> bool| {
+    let share = |condition: &dyn Fn(&series::SensorReading) -> bool| {
         readings.iter().filter(|r| condition(r)).count() as f64 / readings.len() as f64
     };
-    within("no coolant", share(&|r| r.coolant_c.is_none()), 0.017..0.023);
-    within("no vibration", share(&|r| r.vibration.is_none()), 0.008..0.012);
-    within("no voltage", share(&|r| r.voltage.is_none()), 0.004..0.006);
-    within("faults", share(&|r| r.fault.is_some()), 0.01..0.08);
+    assert_in_range("no coolant", share(&|r| r.coolant_c.is_none()), 0.017..0.023);
+    assert_in_range("no vibration", share(&|r| r.vibration.is_none()), 0.008..0.012);
+    assert_in_range("no voltage", share(&|r| r.voltage.is_none()), 0.004..0.006);
+    assert_in_range("faults", share(&|r| r.fault.is_some()), 0.01..0.08);
 }
 
 #[test]
 fn sizes_are_exact() {
     for rows in [1, 2, 9, 10, 11, 999, 25_000, 25_001, 70_000] {
-        let fleet = Fleet::new(rows, 2);
-        let sizes: Vec<u64> = all(&fleet).iter().map(|s| s.readings.len() as u64).collect();
+        let fleet = FleetSimulator::new(rows, 2);
+        let sizes: Vec<u64> = all_series(&fleet).iter().map(|s| s.readings.len() as u64).collect();
         assert_eq!(sizes.iter().sum::<u64>(), rows);
         assert!(sizes.iter().all(|n| (1..=fleet.readings_per_vehicle()).contains(n)), "{sizes:?}");
     }

@@ -8,7 +8,7 @@ use delta_kernel::table_configuration::TableConfiguration;
 use delta_kernel::table_features::{Operation, TableFeature};
 use delta_kernel::{KernelResult, Snapshot, SnapshotRef};
 
-use super::engine::Reading;
+use super::engine::KernelEngine;
 use super::features::SUPPORTED_IF_UNUSED;
 
 /// Commits between two checkpoints if the table does not set `delta.checkpointInterval`. Spark has the same default.
@@ -21,8 +21,8 @@ pub(super) fn is_due_after(snapshot: &Snapshot) -> bool {
 }
 
 /// Writes a checkpoint of a snapshot, and `_last_checkpoint`. It blocks.
-pub(super) fn write(snapshot: SnapshotRef, reading: &Reading) -> KernelResult<()> {
-    without_unused_features(snapshot)?.checkpoint(reading, None).map(drop)
+pub(super) fn write(snapshot: SnapshotRef, engine: &KernelEngine) -> KernelResult<()> {
+    without_unused_features(snapshot)?.checkpoint(engine, None).map(drop)
 }
 
 /// Returns the snapshot under a protocol that the kernel agrees to write.

@@ -10,13 +10,13 @@ use delta_kernel::{KernelResult, Snapshot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use sheaf_job::Mode;
+use sheaf_job::WriteMode;
 
-use super::engine::Reading;
+use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
-use super::log::{File, WRITER_TAG};
-use super::parts::Values;
-use super::write::{Added, Addition};
+use super::log::{DeltaDataFile, WRITER_TAG};
+use super::partitioning::PartitionValues;
+use super::write::{DeltaWriteOptions, NewDataFile};
 
 /// The `engineInfo` of commits.
 const ENGINE: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
@@ -33,10 +33,10 @@ struct RowTrackingDomain {
 /// Files that wait to be committed.
 #[derive(Debug)]
 pub(super) struct PendingCommit {
-    pub(super) addition: Addition,
+    pub(super) addition: DeltaWriteOptions,
     /// The layout that the files were written with.
     pub(super) layout: DeltaLayout,
-    pub(super) files: Vec<Added>,
+    pub(super) files: Vec<NewDataFile>,
 }
 
 /// Returns the transaction id of a run. The transaction's version is the number of rows that the run wrote.
@@ -67,11 +67,16 @@ impl PendingCommit {
     }
 
     /// Returns the actions of the version that follows a snapshot. It blocks.
-    pub(super) fn update_actions(&self, snapshot: &Snapshot, reading: &Reading, removed: &[File]) -> KernelResult<Vec<Value>> {
+    pub(super) fn update_actions(
+        &self,
+        snapshot: &Snapshot,
+        engine: &KernelEngine,
+        removed: &[DeltaDataFile],
+    ) -> KernelResult<Vec<Value>> {
         let (table, now) = (snapshot.table_configuration(), Utc::now().timestamp_millis());
         let mut info = self.commit_info("WRITE", now);
         info["readVersion"] = json!(snapshot.version());
-        if let Some(previous) = snapshot.get_in_commit_timestamp(reading)? {
+        if let Some(previous) = snapshot.get_in_commit_timestamp(engine)? {
             info["inCommitTimestamp"] = json!(now.max(previous + 1));
         }
         if table.is_feature_enabled(&TableFeature::RowTracking) {
@@ -84,15 +89,15 @@ impl PendingCommit {
         let mut adds: Vec<Value> = self.files.iter().map(|file| self.add(file, now)).collect();
         let is_suspended = snapshot.table_properties().row_tracking_suspended == Some(true);
         if table.is_feature_supported(&TableFeature::RowTracking) && !is_suspended {
-            actions.push(self.assign_row_ids(&mut adds, snapshot, reading)?);
+            actions.push(self.assign_row_ids(&mut adds, snapshot, engine)?);
         }
         actions.extend(adds.into_iter().map(|add| json!({"add": add})));
         Ok(actions)
     }
 
     /// Gives each `add` action its range of row ids, and returns the action that raises the high-water mark.
-    fn assign_row_ids(&self, adds: &mut [Value], snapshot: &Snapshot, reading: &Reading) -> KernelResult<Value> {
-        let mut domain = match snapshot.get_domain_metadata_internal(ROW_TRACKING_DOMAIN, reading)? {
+    fn assign_row_ids(&self, adds: &mut [Value], snapshot: &Snapshot, engine: &KernelEngine) -> KernelResult<Value> {
+        let mut domain = match snapshot.get_domain_metadata_internal(ROW_TRACKING_DOMAIN, engine)? {
             Some(text) => serde_json::from_str(&text)?,
             None => RowTrackingDomain { row_id_high_water_mark: -1 },
         };
@@ -106,7 +111,7 @@ impl PendingCommit {
     }
 
     fn commit_info(&self, operation: &str, now: i64) -> Value {
-        let is_append = self.addition.mode == Mode::Append;
+        let is_append = self.addition.mode == WriteMode::Append;
         json!({
             "timestamp": now,
             "operation": operation,
@@ -121,7 +126,7 @@ impl PendingCommit {
         json!({"txn": {"appId": transaction_id(&self.addition.run), "version": rows, "lastUpdated": now}})
     }
 
-    fn add(&self, file: &Added, now: i64) -> Value {
+    fn add(&self, file: &NewDataFile, now: i64) -> Value {
         json!({
             "path": file.path,
             "partitionValues": file.description.partition_values,
@@ -133,9 +138,9 @@ impl PendingCommit {
         })
     }
 
-    fn remove(&self, file: &File, now: i64) -> Value {
-        let value = |name: String| (name.clone(), file.values.get(&name).cloned().flatten());
-        let values: Values = self.layout.physical_partition_columns().into_iter().map(value).collect();
+    fn remove(&self, file: &DeltaDataFile, now: i64) -> Value {
+        let value = |name: String| (name.clone(), file.partition_values.get(&name).cloned().flatten());
+        let values: PartitionValues = self.layout.physical_partition_columns().into_iter().map(value).collect();
         let mut remove = json!({
             "path": file.path,
             "deletionTimestamp": now,
@@ -145,7 +150,7 @@ impl PendingCommit {
             "size": file.size,
         });
         // A file is identified by its path together with its deletion vector.
-        if let Some(deleted) = &file.deleted {
+        if let Some(deleted) = &file.deletion_vector {
             remove["deletionVector"] = deleted.descriptor.clone();
         }
         if let Some((base_row_id, version)) = file.row_tracking {

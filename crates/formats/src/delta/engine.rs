@@ -35,50 +35,51 @@ use tokio::runtime::Handle;
 use url::Url;
 
 /// The characters that are percent-encoded in a URL path: all but letters, digits and `/-_.=~`.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'=').remove(b'~');
+const PATH_ENCODE_SET: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'=').remove(b'~');
 
 /// Returns the URL of a path in the store with the given root, such as `file:///` or `s3://BUCKET/`.
-pub(super) fn url(root: &Url, path: &str) -> Result<Url, url::ParseError> {
-    root.join(&format!("/{}", utf8_percent_encode(path, PLAIN)))
+pub(super) fn object_url(root: &Url, path: &str) -> Result<Url, url::ParseError> {
+    root.join(&format!("/{}", utf8_percent_encode(path, PATH_ENCODE_SET)))
 }
 
 /// A Delta kernel engine that is backed by one object store.
 #[derive(Clone)]
-pub(super) struct Reading {
+pub(super) struct KernelEngine {
     pub(super) store: Arc<dyn ObjectStore>,
     /// The root URL of the store.
     pub(super) root: Url,
     pub(super) runtime: Handle,
 }
 
-fn read_only<T>() -> KernelResult<T> {
+fn unsupported_write<T>() -> KernelResult<T> {
     Err(KernelError::unsupported("the Delta kernel may only write checkpoints"))
 }
 
-fn failed(error: object_store::Error) -> KernelError {
+fn to_kernel_error(error: object_store::Error) -> KernelError {
     match error {
         object_store::Error::NotFound { path, .. } => KernelError::FileNotFound(path),
         other => KernelError::generic_err(other),
     }
 }
 
-impl Reading {
-    fn meta(&self, meta: &ObjectMeta) -> KernelResult<FileMeta> {
-        let location = url(&self.root, meta.location.as_ref()).map_err(KernelError::generic_err)?;
+impl KernelEngine {
+    fn to_file_meta(&self, meta: &ObjectMeta) -> KernelResult<FileMeta> {
+        let location = object_url(&self.root, meta.location.as_ref()).map_err(KernelError::generic_err)?;
         Ok(FileMeta { location, last_modified: meta.last_modified.timestamp_millis(), size: meta.size })
     }
 
-    fn get(&self, location: &Url) -> KernelResult<Bytes> {
+    fn read_object(&self, location: &Url) -> KernelResult<Bytes> {
         if (location.scheme(), location.host_str()) != (self.root.scheme(), self.root.host_str()) {
             return Err(KernelError::generic(format!("{location} is not in the same object store as the Delta table")));
         }
         let path = Path::from_url_path(location.path()).map_err(KernelError::generic_err)?;
         let read = async { self.store.get(&path).await?.bytes().await };
-        self.runtime.block_on(read).map_err(failed)
+        self.runtime.block_on(read).map_err(to_kernel_error)
     }
 
     /// Reads the files one after the other, and decodes each with `open`.
-    fn rows<I>(
+    fn read_batches<I>(
         &self,
         files: &[FileMeta],
         open: impl Fn(Bytes, &str) -> KernelResult<I> + Send + 'static,
@@ -86,34 +87,37 @@ impl Reading {
     where
         I: Iterator<Item = KernelResult<ArrowEngineData>> + Send + 'static,
     {
-        let (reading, files) = (self.clone(), files.to_vec());
-        let one = move |file: FileMeta| match reading.get(&file.location).and_then(|bytes| open(bytes, file.location.as_str())) {
+        let (engine, files) = (self.clone(), files.to_vec());
+        let read_file = move |file: FileMeta| match engine
+            .read_object(&file.location)
+            .and_then(|bytes| open(bytes, file.location.as_str()))
+        {
             Ok(rows) => Box::new(rows) as Box<dyn Iterator<Item = _> + Send>,
             Err(error) => Box::new(std::iter::once(Err(error))),
         };
         let boxed = |data: KernelResult<ArrowEngineData>| data.map(|data| Box::new(data) as Box<dyn EngineData>);
-        Ok(Box::new(files.into_iter().flat_map(one).map(boxed)))
+        Ok(Box::new(files.into_iter().flat_map(read_file).map(boxed)))
     }
 }
 
-impl StorageHandler for Reading {
+impl StorageHandler for KernelEngine {
     fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
         let from = Path::from_url_path(path.path()).map_err(KernelError::generic_err)?;
         let folder = match path.path().ends_with('/') {
             true => from.clone(),
             false => Path::from_iter(from.parts().take(from.parts().count().saturating_sub(1))),
         };
-        let listed = self.runtime.block_on(self.store.list(Some(&folder)).try_collect::<Vec<_>>()).map_err(failed)?;
+        let listed = self.runtime.block_on(self.store.list(Some(&folder)).try_collect::<Vec<_>>()).map_err(to_kernel_error)?;
         let mut files: Vec<ObjectMeta> = listed.into_iter().filter(|meta| meta.location.as_ref() > from.as_ref()).collect();
         files.sort_by(|a, b| a.location.as_ref().cmp(b.location.as_ref()));
-        let metas: Vec<_> = files.iter().map(|meta| self.meta(meta)).collect();
+        let metas: Vec<_> = files.iter().map(|meta| self.to_file_meta(meta)).collect();
         Ok(Box::new(metas.into_iter()))
     }
 
     fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<KernelResultIteratorStatic<Bytes>> {
-        let reading = self.clone();
+        let engine = self.clone();
         let read = move |(location, range): FileSlice| {
-            let bytes = reading.get(&location)?;
+            let bytes = engine.read_object(&location)?;
             let Some(range) = range else { return Ok(bytes) };
             let at = |end: u64| usize::try_from(end).unwrap_or(usize::MAX).min(bytes.len());
             Ok(bytes.slice(at(range.start)..at(range.end)))
@@ -123,23 +127,23 @@ impl StorageHandler for Reading {
 
     fn head(&self, path: &Url) -> KernelResult<FileMeta> {
         let path = Path::from_url_path(path.path()).map_err(KernelError::generic_err)?;
-        self.meta(&self.runtime.block_on(self.store.head(&path)).map_err(failed)?)
+        self.to_file_meta(&self.runtime.block_on(self.store.head(&path)).map_err(to_kernel_error)?)
     }
 
     fn copy_atomic(&self, _: &Url, _: &Url) -> KernelResult<()> {
-        read_only()
+        unsupported_write()
     }
 
     fn put(&self, _: &Url, _: Bytes, _: bool) -> KernelResult<()> {
-        read_only()
+        unsupported_write()
     }
 
     fn delete(&self, _: &Url) -> KernelResult<()> {
-        read_only()
+        unsupported_write()
     }
 }
 
-impl JsonHandler for Reading {
+impl JsonHandler for KernelEngine {
     fn parse_json(&self, texts: Box<dyn EngineData>, schema: SchemaRef) -> KernelResult<Box<dyn EngineData>> {
         parse_json(texts, schema)
     }
@@ -150,7 +154,7 @@ impl JsonHandler for Reading {
         schema: SchemaRef,
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
-        self.rows(files, move |bytes, location| {
+        self.read_batches(files, move |bytes, location| {
             let (columns, order) = (Arc::new(json_arrow_schema(&schema)?), build_json_reorder_indices(&schema)?);
             let rows = ReaderBuilder::new(columns).with_coerce_primitive(true).build(Cursor::new(bytes))?;
             let location = location.to_owned();
@@ -172,30 +176,30 @@ impl JsonHandler for Reading {
             Err(Error::AlreadyExists { path, .. } | Error::Precondition { path, .. }) => {
                 Err(KernelError::FileAlreadyExists(path))
             }
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(to_kernel_error(error)),
         }
     }
 }
 
-impl ParquetHandler for Reading {
+impl ParquetHandler for KernelEngine {
     fn read_parquet_files(
         &self,
         files: &[FileMeta],
         schema: SchemaRef,
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
-        self.rows(files, move |bytes, location| {
+        self.read_batches(files, move |bytes, location| {
             let metadata = ArrowReaderMetadata::load(&bytes, reader_options())?;
             let (order, mask) = parquet_read_plan(&schema, &metadata)?;
-            let numbers = ordering_needs_row_indexes(&order).then(|| RowIndexBuilder::new(metadata.metadata().row_groups()));
-            let mut numbers = numbers.map(RowIndexBuilder::build).transpose()?;
+            let row_indexes = ordering_needs_row_indexes(&order).then(|| RowIndexBuilder::new(metadata.metadata().row_groups()));
+            let mut row_indexes = row_indexes.map(RowIndexBuilder::build).transpose()?;
             let mut builder = ParquetRecordBatchReaderBuilder::new_with_metadata(bytes, metadata);
             if let Some(mask) = mask {
                 builder = builder.with_projection(mask);
             }
             let (location, schema) = (location.to_owned(), Arc::clone(&schema));
             let fixed = move |batch: Result<RecordBatch, _>| {
-                fixup_parquet_read(batch?, &order, numbers.as_mut(), Some(&location), Some(&schema))
+                fixup_parquet_read(batch?, &order, row_indexes.as_mut(), Some(&location), Some(&schema))
             };
             Ok(builder.build()?.map(fixed))
         })
@@ -216,17 +220,17 @@ impl ParquetHandler for Reading {
         }
         let bytes = writer.into_inner()?;
         let (size, path) = (bytes.len() as u64, Path::from_url_path(location.path()).map_err(KernelError::generic_err)?);
-        self.runtime.block_on(self.store.put(&path, bytes.into())).map_err(failed)?;
+        self.runtime.block_on(self.store.put(&path, bytes.into())).map_err(to_kernel_error)?;
         Ok(size)
     }
 
     fn read_parquet_footer(&self, file: &FileMeta) -> KernelResult<ParquetFooter> {
-        let metadata = ArrowReaderMetadata::load(&self.get(&file.location)?, reader_options())?;
+        let metadata = ArrowReaderMetadata::load(&self.read_object(&file.location)?, reader_options())?;
         Ok(ParquetFooter { schema: Arc::new(StructType::try_from_arrow(metadata.schema().as_ref())?) })
     }
 }
 
-impl Engine for Reading {
+impl Engine for KernelEngine {
     fn evaluation_handler(&self) -> Arc<dyn EvaluationHandler> {
         Arc::new(ArrowEvaluationHandler)
     }

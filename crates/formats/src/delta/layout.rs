@@ -119,20 +119,21 @@ impl DeltaLayout {
     fn check_partition_columns(&self, rows: &RecordBatch) -> Result<(), JobError> {
         for column in self.partition_columns.iter().filter_map(|name| self.schema.field(name)) {
             let (name, data_type) = (column.name(), column.data_type());
-            let refuse = |why: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {why}"));
-            if !super::parts::can_partition(data_type) {
+            let partition_error = |why: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {why}"));
+            if !super::partitioning::can_partition(data_type) {
                 let why = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
-                return Err(refuse(&why).hint("write to another table or directory"));
+                return Err(partition_error(&why).hint("write to another table or directory"));
             }
             let Some(values) = rows.column_by_name(name) else {
                 if self.default_value(column, 0)?.is_none() {
-                    return Err(refuse("and the new rows have no such column").hint(ADD_COLUMN));
+                    return Err(partition_error("and the new rows have no such column").hint(ADD_COLUMN));
                 }
                 continue;
             };
             let has_empty = || values.as_string_opt::<i32>().is_some_and(|texts| texts.iter().any(|text| text == Some("")));
             if !column.is_nullable() && has_empty() {
-                let error = refuse("which is NOT NULL, and the new rows have an empty string there, which Delta stores as null");
+                let error =
+                    partition_error("which is NOT NULL, and the new rows have an empty string there, which Delta stores as null");
                 return Err(error.hint("replace or filter empty strings in `prepare`"));
             }
         }

@@ -14,7 +14,7 @@ use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
 use serde::Deserialize;
 use url::Url;
 
-use super::engine::Reading;
+use super::engine::KernelEngine;
 use crate::types::{self, ColumnSpec};
 
 /// The tag of a data file that names the job section or model that wrote it.
@@ -22,39 +22,39 @@ pub(super) const WRITER_TAG: &str = "sheaf.writer";
 
 /// The state of a Delta table at its latest version.
 #[derive(Debug)]
-pub struct Log {
+pub struct DeltaTableState {
     /// The URL of the table.
     pub url: Url,
     /// The columns that are stored in the data files.
-    pub columns: Vec<Column>,
+    pub columns: Vec<DeltaColumn>,
     /// The partition columns, whose values the log records for each file.
-    pub partitions: Vec<Column>,
+    pub partitions: Vec<DeltaColumn>,
     /// The active data files.
-    pub files: Vec<File>,
+    pub files: Vec<DeltaDataFile>,
 }
 
 /// A column of a Delta table.
 #[derive(Debug)]
-pub struct Column {
+pub struct DeltaColumn {
     /// The logical name and the type.
     pub spec: ColumnSpec,
     /// The name in the data files and in the log. It does not change when the column is renamed.
-    pub stored: String,
+    pub physical_name: String,
     /// The Parquet field id, if the table maps its columns by id.
     pub(super) field_id: Option<i64>,
 }
 
 /// An active data file: one that was added to the table and has not been removed.
 #[derive(Debug)]
-pub struct File {
+pub struct DeltaDataFile {
     /// The URL of the file.
     pub url: Url,
     /// The path exactly as the log spells it.
     pub(super) path: String,
     pub(super) size: u64,
     /// The partition values, keyed by physical column name.
-    pub values: BTreeMap<String, Option<String>>,
-    pub(crate) deleted: Option<DeletionVector>,
+    pub partition_values: BTreeMap<String, Option<String>>,
+    pub(crate) deletion_vector: Option<DeletionVector>,
     /// Statistics as JSON text.
     pub(super) statistics: Option<String>,
     /// The value of [`WRITER_TAG`].
@@ -75,19 +75,19 @@ pub(crate) struct DeletionVector {
 /// One row of the kernel's scan metadata, which describes one data file.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Row {
+struct ScanFileRow {
     path: String,
     size: u64,
     stats: Option<String>,
     #[serde(default)]
     deletion_vector: Option<serde_json::Value>,
     #[serde(default)]
-    file_constant_values: Constants,
+    file_constant_values: FileConstantValues,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Constants {
+struct FileConstantValues {
     #[serde(default)]
     partition_values: BTreeMap<String, Option<String>>,
     #[serde(default)]
@@ -97,28 +97,28 @@ struct Constants {
 }
 
 /// Reads the latest state of the table from its log. It blocks.
-pub(super) fn read(reading: &Reading, table: &Url) -> KernelResult<Log> {
-    let snapshot = Snapshot::builder_for(table.as_str()).build(reading)?;
+pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResult<DeltaTableState> {
+    let snapshot = Snapshot::builder_for(table.as_str()).build(engine)?;
     let schema = snapshot.schema();
     let arrow: Schema = schema.as_ref().try_into_arrow()?;
-    let by = snapshot.table_configuration().metadata().partition_columns().to_vec();
+    let partition_names = snapshot.table_configuration().metadata().partition_columns().to_vec();
     let mapping = snapshot.table_configuration().column_mapping_mode();
     let (mut columns, mut partitions) = (Vec::new(), Vec::new());
-    for (field, own) in schema.fields().zip(arrow.fields()) {
-        let stored = field.physical_name(mapping).to_owned();
+    for (field, arrow_field) in schema.fields().zip(arrow.fields()) {
+        let physical_name = field.physical_name(mapping).to_owned();
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
-        let spec = ColumnSpec { name: field.name().clone(), kind: kind(own.data_type()) };
-        let to = if by.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
-        to.push(Column { spec, stored, field_id });
+        let spec = ColumnSpec { name: field.name().clone(), kind: source_type_name(arrow_field.data_type()) };
+        let destination = if partition_names.iter().any(|name| name == field.name()) { &mut partitions } else { &mut columns };
+        destination.push(DeltaColumn { spec, physical_name, field_id });
     }
-    Ok(Log { url: table.clone(), columns, partitions, files: active_files(&snapshot, reading)? })
+    Ok(DeltaTableState { url: table.clone(), columns, partitions, files: active_files(&snapshot, engine)? })
 }
 
 /// Returns the data files of a snapshot, sorted by URL. It blocks.
-pub(super) fn active_files(snapshot: &SnapshotRef, reading: &Reading) -> KernelResult<Vec<File>> {
+pub(super) fn active_files(snapshot: &SnapshotRef, engine: &KernelEngine) -> KernelResult<Vec<DeltaDataFile>> {
     let scan = Arc::clone(snapshot).scan_builder().build()?;
     let mut files = Vec::new();
-    for found in scan.scan_metadata(reading)? {
+    for found in scan.scan_metadata(engine)? {
         let (data, selected) = found?.scan_files.into_parts();
         let batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
         // Rows beyond the end of the selection vector are selected.
@@ -128,15 +128,15 @@ pub(super) fn active_files(snapshot: &SnapshotRef, reading: &Reading) -> KernelR
         let mut lines = LineDelimitedWriter::new(Vec::new());
         lines.write(&batch)?;
         lines.finish()?;
-        for row in serde_json::Deserializer::from_slice(&lines.into_inner()).into_iter::<Row>() {
-            files.push(file(row?, snapshot.table_root())?);
+        for row in serde_json::Deserializer::from_slice(&lines.into_inner()).into_iter::<ScanFileRow>() {
+            files.push(to_data_file(row?, snapshot.table_root())?);
         }
     }
     files.sort_by(|a, b| a.url.cmp(&b.url));
     Ok(files)
 }
 
-fn file(row: Row, table: &Url) -> KernelResult<File> {
+fn to_data_file(row: ScanFileRow, table: &Url) -> KernelResult<DeltaDataFile> {
     let deleted = row.deletion_vector.filter(|vector| !vector.is_null()).map(|vector| {
         let count = vector.get("cardinality").and_then(serde_json::Value::as_u64);
         count
@@ -145,12 +145,12 @@ fn file(row: Row, table: &Url) -> KernelResult<File> {
     });
     let url = table.join(&row.path).map_err(KernelError::generic_err)?;
     let mut constants = row.file_constant_values;
-    Ok(File {
+    Ok(DeltaDataFile {
         url,
         path: row.path,
         size: row.size,
-        values: constants.partition_values,
-        deleted: deleted.transpose()?,
+        partition_values: constants.partition_values,
+        deletion_vector: deleted.transpose()?,
         statistics: row.stats,
         writer: constants.tags.remove(WRITER_TAG).flatten(),
         row_tracking: constants.base_row_id.zip(constants.default_row_commit_version),
@@ -158,12 +158,12 @@ fn file(row: Row, table: &Url) -> KernelResult<File> {
 }
 
 /// Returns the name of the type that a column has when it is read from the Parquet files.
-fn kind(stated: &DataType) -> String {
-    let own = match stated {
+fn source_type_name(declared: &DataType) -> String {
+    let normalized = match declared {
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => {
             DataType::Timestamp(TimeUnit::Microsecond, Some(types::UTC.into()))
         }
         other => other.clone(),
     };
-    types::name(&types::source_type(&own).unwrap_or(own))
+    types::name(&types::source_type(&normalized).unwrap_or(normalized))
 }

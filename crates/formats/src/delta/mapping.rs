@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::log::{Column, Log};
+use super::log::{DeltaColumn, DeltaTableState};
 use crate::parquet_file::ParquetFile;
 use crate::types::ColumnSpec;
 
 /// Finds the table's columns in its data files.
 pub(crate) struct ColumnMapper<'l> {
-    by_physical_name: HashMap<&'l str, &'l Column>,
+    by_physical_name: HashMap<&'l str, &'l DeltaColumn>,
     /// Empty unless the table is in `id` mode.
-    by_id: HashMap<i64, &'l Column>,
+    by_id: HashMap<i64, &'l DeltaColumn>,
     logical_names: BTreeSet<&'l str>,
 }
 
@@ -34,9 +34,9 @@ impl FileMapping {
 }
 
 impl<'l> ColumnMapper<'l> {
-    pub(crate) fn new(log: &'l Log) -> Self {
+    pub(crate) fn new(log: &'l DeltaTableState) -> Self {
         Self {
-            by_physical_name: log.columns.iter().map(|column| (column.stored.as_str(), column)).collect(),
+            by_physical_name: log.columns.iter().map(|column| (column.physical_name.as_str(), column)).collect(),
             by_id: log.columns.iter().filter_map(|column| Some((column.field_id?, column))).collect(),
             logical_names: log.columns.iter().map(|column| column.spec.name.as_str()).collect(),
         }
@@ -47,7 +47,7 @@ impl<'l> ColumnMapper<'l> {
         let fields = file.metadata().file_metadata().schema_descr().root_schema().get_fields();
         let infos = fields.iter().map(|field| field.get_basic_info());
         let ids: Vec<Option<i64>> = infos.map(|info| info.has_id().then(|| info.id().into())).collect();
-        let (names, is_id_mode) = (file.names(), !self.by_id.is_empty());
+        let (names, is_id_mode) = (file.unique_column_names(), !self.by_id.is_empty());
         let uses_ids = is_id_mode && ids.iter().any(Option::is_some);
         // A file without any field id is matched by physical names, as the Delta kernel does.
         if is_id_mode && !uses_ids && !names.iter().any(|name| self.by_physical_name.contains_key(name.as_str())) {

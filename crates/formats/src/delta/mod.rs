@@ -13,46 +13,46 @@ mod features;
 mod layout;
 mod log;
 mod mapping;
-mod parts;
-mod rows;
+mod partitioning;
+mod rewrite;
 mod skipping;
 mod statistics;
 pub mod write;
 
 use delta_kernel::KernelError;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{StoreRegistry, bucket_root, canonical_location};
 use tokio::runtime::Handle;
 use url::{Position, Url};
 
-use crate::error::DataError;
-use crate::stores::{Stores, locate, root};
-use engine::Reading;
+use engine::KernelEngine;
 pub use layout::DeltaLayout;
-pub use log::{Column, File, Log};
+pub use log::{DeltaColumn, DeltaDataFile, DeltaTableState};
 pub(crate) use mapping::ColumnMapper;
-pub use parts::{PartitionBuffer, PartitionFile};
-pub(crate) use rows::{describe_file, rewritten};
+pub use partitioning::{PartitionBuffer, PartitionFile};
+pub(crate) use rewrite::{describe_file, rewrite_to_ipc};
 pub use skipping::LogStatistics;
 pub use statistics::{FileDescription, NanColumns};
 
 /// Reads the log of the Delta table in a directory.
-pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError> {
-    let (reading, table) = opened(stores, folder)?;
-    let read = tokio::task::spawn_blocking(move || log::read(&reading, &table));
+pub(crate) async fn read_log(stores: &StoreRegistry, folder: &str) -> Result<DeltaTableState, DataError> {
+    let (kernel_engine, table) = open_table(stores, folder)?;
+    let read = tokio::task::spawn_blocking(move || log::read_table_state(&kernel_engine, &table));
     let read = read.await.map_err(|e| DataError::internal(folder, e))?;
-    read.map_err(|error| failed(folder, "readable as", &error))
+    read.map_err(|error| table_error(folder, "readable as", &error))
 }
 
 /// Returns a Delta kernel engine for the table's store, and the URL of the table.
-fn opened(stores: &Stores, folder: &str) -> Result<(Reading, Url), DataError> {
+fn open_table(stores: &StoreRegistry, folder: &str) -> Result<(KernelEngine, Url), DataError> {
     let (store, path) = stores.resolve(folder)?;
-    let root = root(folder).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
+    let root = bucket_root(folder).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
     let root = Url::parse(&root).map_err(|e| DataError::internal(folder, e))?;
-    let table = engine::url(&root, &format!("{path}/")).map_err(|e| DataError::internal(folder, e))?;
-    Ok((Reading { store, root, runtime: Handle::current() }, table))
+    let table = engine::object_url(&root, &format!("{path}/")).map_err(|e| DataError::internal(folder, e))?;
+    Ok((KernelEngine { store, root, runtime: Handle::current() }, table))
 }
 
 /// Returns the input error "not `what` a Delta table", where `what` is a phrase such as "readable as".
-fn failed(folder: &str, what: &str, error: &KernelError) -> DataError {
+fn table_error(folder: &str, what: &str, error: &KernelError) -> DataError {
     DataError::input(folder, format!("not {what} a Delta table: {}", error_text(error)))
 }
 
@@ -61,13 +61,16 @@ fn error_text(error: &KernelError) -> String {
     error.without_backtrace().to_string().lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
-/// Converts a URL from the Delta log to a location that [`Stores`] can resolve.
-pub(crate) fn location(url: &Url) -> Result<String, DataError> {
+/// Converts a URL from the Delta log to a location that [`StoreRegistry`] can resolve.
+pub(crate) fn url_to_location(url: &Url) -> Result<String, DataError> {
     let path = object_store::path::Path::from_url_path(url.path()).map_err(|e| DataError::internal(url.as_str(), e))?;
-    let place = &url[..Position::BeforePath];
+    let origin = &url[..Position::BeforePath];
     match url.scheme() {
-        "file" => Ok(locate("/", &path)),
-        _ if root(place).is_some() => Ok(locate(place, &path)),
-        scheme => Err(DataError::input(url.as_str(), format!("the Delta table refers to files with the unsupported URL scheme `{scheme}://`"))),
+        "file" => Ok(canonical_location("/", &path)),
+        _ if bucket_root(origin).is_some() => Ok(canonical_location(origin, &path)),
+        scheme => Err(DataError::input(
+            url.as_str(),
+            format!("the Delta table refers to files with the unsupported URL scheme `{scheme}://`"),
+        )),
     }
 }

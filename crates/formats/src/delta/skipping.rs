@@ -13,7 +13,7 @@ use datafusion::physical_optimizer::pruning::PruningStatistics;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::log::{Column, File, Log};
+use super::log::{DeltaColumn, DeltaDataFile, DeltaTableState};
 use crate::types::{self, ColumnSpec};
 
 /// The most decimal digits that survive a writer that stores decimal bounds as doubles, as deltalake does.
@@ -24,7 +24,7 @@ const TIMESTAMP_TOLERANCE_MICROS: i64 = 999;
 
 /// The statistics of all files of a table.
 pub struct LogStatistics<'l> {
-    log: &'l Log,
+    log: &'l DeltaTableState,
     files: Vec<ParsedStatistics>,
 }
 
@@ -46,8 +46,10 @@ enum BoundSide {
 
 impl<'l> LogStatistics<'l> {
     /// Parses the statistics. They are optional in the protocol, so a file whose statistics cannot be parsed is never skipped.
-    pub fn parse(log: &'l Log) -> Self {
-        let parse = |file: &File| file.statistics.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    pub fn parse(log: &'l DeltaTableState) -> Self {
+        let parse = |file: &DeltaDataFile| {
+            file.statistics.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+        };
         Self { log, files: log.files.iter().map(parse).collect() }
     }
 
@@ -56,7 +58,7 @@ impl<'l> LogStatistics<'l> {
         self.log.columns.iter().map(|column| column.spec.clone()).collect()
     }
 
-    fn find(&self, name: &ColumnName) -> Option<(&Column, DataType)> {
+    fn find(&self, name: &ColumnName) -> Option<(&DeltaColumn, DataType)> {
         let column = self.log.columns.iter().find(|column| column.spec.name == name.name)?;
         Some((column, types::parse(&column.spec.kind).filter(|data_type| !data_type.is_nested())?))
     }
@@ -66,13 +68,13 @@ impl<'l> LogStatistics<'l> {
         if matches!(data_type, DataType::Decimal128(precision, _) if precision > MAX_EXACT_DIGITS) {
             return None;
         }
-        let text = |(file, statistics): (&File, &ParsedStatistics)| {
+        let text = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
             // Other writers leave NaN out of their bounds. Sheaf writes none for a column that contains NaN.
             if data_type.is_floating() && file.writer.is_none() {
                 return None;
             }
             let bounds = if side == BoundSide::Min { &statistics.min_values } else { &statistics.max_values };
-            match (bounds.as_ref()?.get(&column.stored)?, &data_type) {
+            match (bounds.as_ref()?.get(&column.physical_name)?, &data_type) {
                 // A long string may have been cut to a prefix.
                 (Value::String(text), DataType::Utf8) if side == BoundSide::Max => Some(format!("{text}{}", char::MAX)),
                 (Value::String(text), _) => Some(text.clone()),
@@ -111,8 +113,8 @@ impl PruningStatistics for LogStatistics<'_> {
     fn null_counts(&self, column: &ColumnName) -> Option<ArrayRef> {
         let (column, _) = self.find(column)?;
         // With a deletion vector, the count may or may not include the deleted rows.
-        let count = |(file, statistics): (&File, &ParsedStatistics)| {
-            statistics.null_count.as_ref().filter(|_| file.deleted.is_none())?.get(&column.stored)?.as_u64()
+        let count = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
+            statistics.null_count.as_ref().filter(|_| file.deletion_vector.is_none())?.get(&column.physical_name)?.as_u64()
         };
         Some(Arc::new(self.log.files.iter().zip(&self.files).map(count).collect::<UInt64Array>()))
     }

@@ -14,9 +14,9 @@ use parquet::file::metadata::ParquetMetaData;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::engine::Reading;
+use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
-use super::parts::Values;
+use super::partitioning::PartitionValues;
 
 /// The floating-point columns of a data file that contain NaN.
 ///
@@ -44,7 +44,7 @@ impl NanColumns {
 /// The facts that the log records about a data file, apart from its path. The writer of the file provides them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDescription {
-    pub(super) partition_values: Values,
+    pub(super) partition_values: PartitionValues,
     pub(super) size: u64,
     /// Statistics as JSON text.
     pub(super) statistics: String,
@@ -60,13 +60,13 @@ impl DeltaLayout {
         size: u64,
     ) -> Result<FileDescription, ParquetError> {
         let statistics = to_json(schema, footer, nan_columns, &self.indexed_columns)?;
-        Ok(FileDescription { partition_values: Values::new(), size, statistics })
+        Ok(FileDescription { partition_values: PartitionValues::new(), size, statistics })
     }
 }
 
 /// Returns the physical names of the columns that get statistics: those that the table's properties select (by default the first
 /// 32), and the clustering columns.
-pub(super) fn indexed_columns(layout: &DeltaLayout, table: Option<(&Snapshot, &Reading)>) -> KernelResult<BTreeSet<String>> {
+pub(super) fn indexed_columns(layout: &DeltaLayout, table: Option<(&Snapshot, &KernelEngine)>) -> KernelResult<BTreeSet<String>> {
     let properties = table.map(|(snapshot, _)| snapshot.table_properties());
     let count = match properties.and_then(|properties| properties.data_skipping_num_indexed_cols).unwrap_or_default() {
         DataSkippingNumIndexedCols::AllColumns => usize::MAX,
@@ -119,8 +119,8 @@ fn to_json(
             continue;
         }
         let with_values: Vec<usize> = (0..rows.len()).filter(|group| nulls.value(*group) < rows[*group]).collect();
-        let min = extreme(&footer.row_group_mins(groups)?, &with_values, ScalarValue::lt);
-        let max = extreme(&footer.row_group_maxes(groups)?, &with_values, ScalarValue::gt);
+        let min = extreme_bound(&footer.row_group_mins(groups)?, &with_values, ScalarValue::lt);
+        let max = extreme_bound(&footer.row_group_maxes(groups)?, &with_values, ScalarValue::gt);
         if let Some((min, max)) = min.and_then(bound_json).zip(max.and_then(bound_json)) {
             statistics.min_values.insert(name, min);
             statistics.max_values.insert(name, max);
@@ -130,7 +130,7 @@ fn to_json(
 }
 
 /// Returns the most extreme bound of some row groups, or `None` if one of them has no bound.
-fn extreme(bounds: &ArrayRef, groups: &[usize], exceeds: fn(&ScalarValue, &ScalarValue) -> bool) -> Option<ScalarValue> {
+fn extreme_bound(bounds: &ArrayRef, groups: &[usize], exceeds: fn(&ScalarValue, &ScalarValue) -> bool) -> Option<ScalarValue> {
     let mut found = None;
     for group in groups {
         let bound = ScalarValue::try_from_array(bounds, *group).ok().filter(|bound| !bound.is_null())?;

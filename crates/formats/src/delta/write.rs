@@ -9,23 +9,23 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelError, KernelResult, Snapshot, SnapshotRef};
-use sheaf_job::{JobError, Mode};
+use sheaf_job::{JobError, WriteMode};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
 use super::commit::{PendingCommit, transaction_id};
-use super::engine::Reading;
+use super::engine::KernelEngine;
 use super::layout::DeltaLayout;
-use super::log::{self, File};
+use super::log::{self, DeltaDataFile};
 use super::statistics::FileDescription;
-use super::{checkpoint, failed, features, opened, statistics};
-use crate::error::DataError;
-use crate::stores::Stores;
+use super::{checkpoint, features, open_table, statistics, table_error};
 
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
 
 /// A data file to add to a Delta table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Added {
+pub struct NewDataFile {
     /// The path relative to the table's directory.
     pub path: String,
     /// The number of rows in the file.
@@ -36,13 +36,13 @@ pub struct Added {
 
 /// Identifies the writer of a commit and its write mode.
 #[derive(Debug, Clone)]
-pub struct Addition {
+pub struct DeltaWriteOptions {
     /// The id of the run. A run commits at most once.
     pub run: String,
     /// The job section or model that owns the new files.
     pub writer: String,
     /// Determines whether the table's existing rows are kept or replaced.
-    pub mode: Mode,
+    pub mode: WriteMode,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -54,41 +54,41 @@ enum WriteError {
 }
 
 /// Returns whether a directory holds a Delta table.
-pub async fn is_table(stores: &Stores, folder: &str) -> Result<bool, DataError> {
+pub async fn is_table(stores: &StoreRegistry, folder: &str) -> Result<bool, DataError> {
     Ok(!stores.list(&format!("{}/_delta_log", folder.trim_end_matches('/'))).await?.is_empty())
 }
 
 /// Returns the number of rows that a run has committed to a table, if it has committed.
-pub async fn rows_of(stores: &Stores, folder: &str, run: &str) -> Result<Option<u64>, DataError> {
+pub async fn find_committed_rows(stores: &StoreRegistry, folder: &str, run: &str) -> Result<Option<u64>, DataError> {
     let run = run.to_owned();
-    with_table(stores, folder, move |table, reading| Ok(committed_rows(table.as_deref(), reading, &run)?)).await
+    with_table(stores, folder, move |table, engine| Ok(committed_rows(table.as_deref(), engine, &run)?)).await
 }
 
 /// Rejects a table that uses an unsupported feature, or whose rows the writer may not replace.
-pub async fn check(stores: &Stores, folder: &str, addition: Addition) -> Result<(), DataError> {
-    with_table(stores, folder, move |table, reading| {
+pub async fn check_write(stores: &StoreRegistry, folder: &str, options: DeltaWriteOptions) -> Result<(), DataError> {
+    with_table(stores, folder, move |table, engine| {
         let Some(snapshot) = table else { return Ok(()) };
         features::check_writable(&snapshot)?;
-        replaced_files(&snapshot, reading, &addition).map(drop)
+        replaced_files(&snapshot, engine, &options).map(drop)
     })
     .await
 }
 
 /// Returns the layout that rows must be written with, or rejects their schema. If there is no table, it is that of a new one.
-pub async fn layout(stores: &Stores, folder: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
-    with_table(stores, folder, move |table, reading| {
+pub async fn plan_layout(stores: &StoreRegistry, folder: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
+    with_table(stores, folder, move |table, engine| {
         let table = table.as_deref();
         let mut layout =
             table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(snapshot)))?;
         layout.file_schema(rows)?;
-        layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, reading)))?;
+        layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, engine)))?;
         Ok(layout)
     })
     .await
 }
 
 /// Rejects columns that the table cannot take, when the rows will have further columns that are not known yet.
-pub async fn check_columns(stores: &Stores, folder: &str, known: SchemaRef) -> Result<(), DataError> {
+pub async fn check_columns(stores: &StoreRegistry, folder: &str, known: SchemaRef) -> Result<(), DataError> {
     with_table(stores, folder, move |table, _| match table {
         Some(snapshot) => Ok(DeltaLayout::of_table(&snapshot).check_columns(&known)?),
         None => Ok(DeltaLayout::for_new_table(&known).map(drop)?),
@@ -97,12 +97,12 @@ pub async fn check_columns(stores: &Stores, folder: &str, known: SchemaRef) -> R
 }
 
 /// Commits files that were written with `layout` as one version. A run commits once, however often this is called.
-pub async fn add(
-    stores: &Stores,
+pub async fn commit_files(
+    stores: &StoreRegistry,
     folder: &str,
-    addition: Addition,
+    addition: DeltaWriteOptions,
     layout: DeltaLayout,
-    files: Vec<Added>,
+    files: Vec<NewDataFile>,
 ) -> Result<(), DataError> {
     commit(stores, folder.trim_end_matches('/'), Arc::new(PendingCommit { addition, layout, files })).await
 }
@@ -114,10 +114,10 @@ struct NextVersion {
     needs_checkpoint: bool,
 }
 
-async fn commit(stores: &Stores, folder: &str, pending: Arc<PendingCommit>) -> Result<(), DataError> {
+async fn commit(stores: &StoreRegistry, folder: &str, pending: Arc<PendingCommit>) -> Result<(), DataError> {
     for _ in 0..MAX_CONFLICTS {
         let (pending, location) = (Arc::clone(&pending), folder.to_owned());
-        let next = with_table(stores, folder, move |table, reading| next_version(&pending, table, reading, &location)).await?;
+        let next = with_table(stores, folder, move |table, engine| next_version(&pending, table, engine, &location)).await?;
         let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
         // If the version exists, another writer was faster or the response to this request was lost. The next pass finds out.
@@ -135,7 +135,7 @@ async fn commit(stores: &Stores, folder: &str, pending: Arc<PendingCommit>) -> R
 fn next_version(
     pending: &PendingCommit,
     table: Option<SnapshotRef>,
-    reading: &Reading,
+    engine: &KernelEngine,
     location: &str,
 ) -> Result<Option<NextVersion>, WriteError> {
     let changed = || {
@@ -148,7 +148,7 @@ fn next_version(
         }
         return Ok(Some(NextVersion { version: 0, actions: pending.create_actions(location)?, needs_checkpoint: false }));
     };
-    if committed_rows(Some(snapshot.as_ref()), reading, &pending.addition.run)?.is_some() {
+    if committed_rows(Some(snapshot.as_ref()), engine, &pending.addition.run)?.is_some() {
         return Ok(None);
     }
     features::check_writable(&snapshot)?;
@@ -158,14 +158,14 @@ fn next_version(
     if current != pending.layout {
         return Err(changed().into());
     }
-    let actions = pending.update_actions(&snapshot, reading, &replaced_files(&snapshot, reading, &pending.addition)?)?;
+    let actions = pending.update_actions(&snapshot, engine, &replaced_files(&snapshot, engine, &pending.addition)?)?;
     Ok(Some(NextVersion { version: snapshot.version() + 1, actions, needs_checkpoint: checkpoint::is_due_after(&snapshot) }))
 }
 
 /// Writes a checkpoint. The rows are committed already, so a failure is only logged, and the next commit tries again.
-async fn write_checkpoint(stores: &Stores, folder: &str) {
-    let write = |table: Option<SnapshotRef>, reading: &Reading| -> Result<(), WriteError> {
-        Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, reading))?)
+async fn write_checkpoint(stores: &StoreRegistry, folder: &str) {
+    let write = |table: Option<SnapshotRef>, engine: &KernelEngine| -> Result<(), WriteError> {
+        Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, engine))?)
     };
     if let Err(error) = with_table(stores, folder, write).await {
         tracing::warn!(folder, %error, "failed to write a checkpoint of the Delta table");
@@ -173,44 +173,48 @@ async fn write_checkpoint(stores: &Stores, folder: &str) {
 }
 
 /// Returns the files that a write removes from the table, or the reason why it may not remove them.
-fn replaced_files(snapshot: &SnapshotRef, reading: &Reading, addition: &Addition) -> Result<Vec<File>, WriteError> {
-    if addition.mode == Mode::Append {
+fn replaced_files(
+    snapshot: &SnapshotRef,
+    engine: &KernelEngine,
+    options: &DeltaWriteOptions,
+) -> Result<Vec<DeltaDataFile>, WriteError> {
+    if options.mode == WriteMode::Append {
         return Ok(Vec::new());
     }
-    let files = log::active_files(snapshot, reading)?;
+    let files = log::active_files(snapshot, engine)?;
     if !files.is_empty() && snapshot.table_configuration().is_feature_enabled(&TableFeature::AppendOnly) {
         let error = JobError::at("", "this Delta table uses the feature `appendOnly`, so its rows cannot be replaced");
         return Err(error.hint("set `mode: append` (`--mode append`)").into());
     }
-    let foreign = files.iter().find(|file| file.writer.as_ref() != Some(&addition.writer));
-    let Some(foreign) = foreign.filter(|_| addition.mode != Mode::Overwrite) else { return Ok(files) };
-    let message = match &foreign.writer {
-        Some(other) => format!("this Delta table has rows that were written by `{other}`, not by `{}`", addition.writer),
-        None => format!("this Delta table has rows that are not marked as written by `{}`", addition.writer),
+    let other_writers_file = files.iter().find(|file| file.writer.as_ref() != Some(&options.writer));
+    let Some(other_writers_file) = other_writers_file.filter(|_| options.mode != WriteMode::Overwrite) else { return Ok(files) };
+    let message = match &other_writers_file.writer {
+        Some(other) => format!("this Delta table has rows that were written by `{other}`, not by `{}`", options.writer),
+        None => format!("this Delta table has rows that are not marked as written by `{}`", options.writer),
     };
     let hint = "set `mode: append` (`--mode append`) to keep them, or `mode: overwrite` to replace all rows of the table";
     Err(JobError::at("", message).hint(hint).into())
 }
 
-fn committed_rows(table: Option<&Snapshot>, reading: &Reading, run: &str) -> KernelResult<Option<u64>> {
+fn committed_rows(table: Option<&Snapshot>, engine: &KernelEngine, run: &str) -> KernelResult<Option<u64>> {
     let Some(snapshot) = table else { return Ok(None) };
-    Ok(snapshot.get_app_id_version(&transaction_id(run), reading)?.and_then(|rows| u64::try_from(rows).ok()))
+    Ok(snapshot.get_app_id_version(&transaction_id(run), engine)?.and_then(|rows| u64::try_from(rows).ok()))
 }
 
 /// Runs a blocking function on the latest snapshot of the table in a directory, or on `None` if there is no table.
 async fn with_table<T: Send + 'static>(
-    stores: &Stores,
+    stores: &StoreRegistry,
     folder: &str,
-    work: impl FnOnce(Option<SnapshotRef>, &Reading) -> Result<T, WriteError> + Send + 'static,
+    work: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, DataError> {
     let exists = is_table(stores, folder).await?;
-    let (reading, url) = opened(stores, folder)?;
+    let (engine, url) = open_table(stores, folder)?;
     let done = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
-        let table = exists.then(|| Snapshot::builder_for(url.as_str()).build(&reading)).transpose()?;
-        work(table, &reading)
+        let table = exists.then(|| Snapshot::builder_for(url.as_str()).build(&engine)).transpose()?;
+        work(table, &engine)
     });
     done.await.map_err(|error| DataError::internal(folder, error))?.map_err(|error| match error {
-        WriteError::Kernel(error) => failed(folder, "writable as", &error),
+        WriteError::Kernel(error) => table_error(folder, "writable as", &error),
         WriteError::Rejected(error) => JobError { message: format!("{folder}: {}", error.message), ..error }.into(),
     })
 }

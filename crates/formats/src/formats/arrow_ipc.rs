@@ -14,7 +14,7 @@ use arrow::ipc::convert::fb_to_schema;
 use arrow::ipc::reader::{FileDecoder, StreamReader};
 use arrow::ipc::{Block, root_as_footer};
 
-use super::{Input, RangeReader, RowFormat, Rows};
+use super::{BatchIterator, FileInput, RangeReader, RowFormat};
 
 /// The first and the last bytes of a file.
 const MAGIC: &[u8] = b"ARROW1";
@@ -27,7 +27,7 @@ const FEATHER_1: &[u8] = b"FEA1";
 pub(super) struct ArrowIpc;
 
 impl RowFormat for ArrowIpc {
-    fn rows(&self, mut file: Input, _: Option<&Schema>) -> Result<Rows, String> {
+    fn read_batches(&self, mut file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
         let mut head = Vec::new();
         file.by_ref().take(FEATHER_1.len() as u64).read_to_end(&mut head).map_err(|error| error.to_string())?;
         if head == FEATHER_1 {
@@ -35,11 +35,11 @@ impl RowFormat for ArrowIpc {
         }
         let reader = StreamReader::try_new(Cursor::new(head).chain(file), None).map_err(unreadable)?;
         // Start with an empty batch, so that a file without rows still reports its schema.
-        let none = RecordBatch::new_empty(reader.schema());
-        Ok(Box::new(std::iter::once(Ok(none)).chain(reader.map(|batch| batch.map_err(unreadable)))))
+        let empty_batch = RecordBatch::new_empty(reader.schema());
+        Ok(Box::new(std::iter::once(Ok(empty_batch)).chain(reader.map(|batch| batch.map_err(unreadable)))))
     }
 
-    fn indexed_rows(&self, mut file: RangeReader) -> Result<Option<Rows>, String> {
+    fn read_indexed_batches(&self, mut file: RangeReader) -> Result<Option<BatchIterator>, String> {
         if file.size() < TRAILER_BYTES || file.read(0, MAGIC.len() as u64)? != MAGIC {
             return Ok(None);
         }

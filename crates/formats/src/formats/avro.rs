@@ -11,26 +11,26 @@ use arrow::compute::interleave;
 use arrow::datatypes::{DataType, Schema};
 use arrow_avro::reader::ReaderBuilder;
 
-use super::{BATCH_ROWS, Input, RowFormat, Rows};
+use super::{BATCH_ROWS, BatchIterator, FileInput, RowFormat};
 use crate::batches::cast_strict;
 use crate::{table, types};
 pub(super) use framing::SYNC_MARKER_BYTES;
 use framing::{BlockPosition, FramedInput};
 
 /// The Avro format.
-pub(super) struct Avro;
+pub(super) struct AvroFormat;
 
-impl RowFormat for Avro {
-    fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
+impl RowFormat for AvroFormat {
+    fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
         let failed = |error| format!("not readable as Avro: {error}");
         let position = Rc::new(Cell::new(BlockPosition::Header));
         let file = FramedInput { file, position: Rc::clone(&position) };
         let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;
         position.set(BlockPosition::Start);
         // Start with an empty batch, so that a file without rows still reports its schema.
-        let none = RecordBatch::new_empty(reader.schema());
-        let batches = std::iter::once(Ok(none)).chain(reader);
-        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| without_unions(&batch)).map_err(failed))))
+        let empty_batch = RecordBatch::new_empty(reader.schema());
+        let batches = std::iter::once(Ok(empty_batch)).chain(reader);
+        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| flatten_numeric_unions(&batch)).map_err(failed))))
     }
 }
 
@@ -42,12 +42,12 @@ pub(super) fn measure_header(head: &[u8]) -> Option<usize> {
 }
 
 /// Converts each column that is a union of numeric types to a single type that holds all of them.
-fn without_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::ArrowError> {
+fn flatten_numeric_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::ArrowError> {
     let schema = batch.schema_ref();
     if !schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Union(_, _))) {
         return Ok(batch.clone());
     }
-    let column = |values: &ArrayRef| values.as_union_opt().and_then(numbers).unwrap_or_else(|| Arc::clone(values));
+    let column = |values: &ArrayRef| values.as_union_opt().and_then(union_to_numeric).unwrap_or_else(|| Arc::clone(values));
     let columns: Vec<ArrayRef> = batch.columns().iter().map(column).collect();
     let fields = schema.fields().iter().zip(&columns);
     let fields =
@@ -56,14 +56,15 @@ fn without_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::Arro
 }
 
 /// Returns the values of a union as one numeric array, or `None` if a member type is neither numeric nor null.
-fn numbers(union: &UnionArray) -> Option<ArrayRef> {
+fn union_to_numeric(union: &UnionArray) -> Option<ArrayRef> {
     let DataType::Union(fields, _) = union.data_type() else { return None };
     let mut kinds = fields.iter().map(|(_, field)| types::name(field.data_type()));
     let first = kinds.next()?;
-    let to = types::parse(&kinds.try_fold(first, |known, kind| table::common(&known, &kind))?).filter(DataType::is_numeric)?;
+    let to =
+        types::parse(&kinds.try_fold(first, |known, kind| table::common_type(&known, &kind))?).filter(DataType::is_numeric)?;
     let values = fields.iter().map(|(id, _)| cast_strict(union.child(id), &to).ok()).collect::<Option<Vec<ArrayRef>>>()?;
-    let place = |id: i8| fields.iter().position(|(known, _)| known == id);
-    let rows = (0..union.len()).map(|row| Some((place(union.type_id(row))?, union.value_offset(row))));
+    let child_index = |id: i8| fields.iter().position(|(known, _)| known == id);
+    let rows = (0..union.len()).map(|row| Some((child_index(union.type_id(row))?, union.value_offset(row))));
     let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
     interleave(&values, &rows.collect::<Option<Vec<_>>>()?).ok()
 }

@@ -4,7 +4,7 @@
 //! and other arrays stay strings of JSON. All values are decoded as strings, and the type of a column is inferred from
 //! all of them.
 
-mod whole;
+mod single_object;
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -17,11 +17,11 @@ use arrow::datatypes::Schema;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{Input, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
+use super::{BatchIterator, FileInput, MAX_RECORD_BYTES, RowFormat, batch_rows, untyped_field};
 use crate::text::MAX_COLUMNS;
 
 /// The minimum number of bytes to buffer in one refill.
-const PIECE: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 /// The size of input at which a batch is finished.
 const BATCH_BYTES: usize = 64 << 20;
 /// The deepest nesting of objects in a record. Flattening recurses once per level.
@@ -34,19 +34,27 @@ pub(super) const OBJECT: &str = "json object";
 pub(super) const HAS_STRINGS: &str = "json strings";
 
 /// The JSON format.
-pub(super) struct Json;
+pub(super) struct JsonFormat;
 
-impl RowFormat for Json {
+impl RowFormat for JsonFormat {
     fn is_text(&self) -> bool {
         true
     }
 
-    fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String> {
+    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String> {
         let columns = match wanted {
-            Some(schema) => Columns::only(schema.fields().iter().map(|field| field.name().clone())),
-            None => Columns::default(),
+            Some(schema) => JsonBatchBuilder::with_columns(schema.fields().iter().map(|field| field.name().clone())),
+            None => JsonBatchBuilder::default(),
         };
-        Ok(Box::new(Records { file, text: Vec::new(), at: 0, ended: false, count: 0, looked: false, columns }))
+        Ok(Box::new(JsonBatchReader {
+            file,
+            buffer: Vec::new(),
+            offset: 0,
+            is_eof: false,
+            records_read: 0,
+            checked_first_record: false,
+            columns,
+        }))
     }
 }
 
@@ -58,37 +66,45 @@ impl RowFormat for JsonRange {
         true
     }
 
-    fn rows(&self, file: Input, _: Option<&Schema>) -> Result<Rows, String> {
-        let columns = Columns::default();
-        Ok(Box::new(Records { file, text: Vec::new(), at: 0, ended: false, count: 0, looked: true, columns }))
+    fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
+        let columns = JsonBatchBuilder::default();
+        Ok(Box::new(JsonBatchReader {
+            file,
+            buffer: Vec::new(),
+            offset: 0,
+            is_eof: false,
+            records_read: 0,
+            checked_first_record: true,
+            columns,
+        }))
     }
 }
 
 /// An iterator that decodes JSON records to batches of string columns.
-struct Records {
-    file: Input,
+struct JsonBatchReader {
+    file: FileInput,
     /// The read buffer. The unconsumed part starts at `offset`.
-    text: Vec<u8>,
-    at: usize,
-    ended: bool,
-    count: u64,
+    buffer: Vec<u8>,
+    offset: usize,
+    is_eof: bool,
+    records_read: u64,
     /// Whether the first record has been checked for being a whole table in one object.
-    looked: bool,
-    columns: Columns,
+    checked_first_record: bool,
+    columns: JsonBatchBuilder,
 }
 
-impl Iterator for Records {
+impl Iterator for JsonBatchReader {
     type Item = Result<RecordBatch, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut bytes = 0;
         while self.columns.rows < batch_rows(self.columns.columns.len()) && bytes < BATCH_BYTES {
-            match self.record() {
+            match self.read_record() {
                 Ok(Some(length)) => bytes += length,
                 Ok(None) => break,
                 Err(message) => {
-                    (self.ended, self.at, self.columns.rows) = (true, self.text.len(), 0);
-                    return Some(Err(format!("record {}: {message}", self.count + 1)));
+                    (self.is_eof, self.offset, self.columns.rows) = (true, self.buffer.len(), 0);
+                    return Some(Err(format!("record {}: {message}", self.records_read + 1)));
                 }
             }
         }
@@ -96,81 +112,83 @@ impl Iterator for Records {
     }
 }
 
-impl Records {
+impl JsonBatchReader {
     /// Appends the next record to the columns and returns its length in bytes. Returns `None` at the end of the file.
-    fn record(&mut self) -> Result<Option<usize>, String> {
+    fn read_record(&mut self) -> Result<Option<usize>, String> {
         loop {
             // Skip whitespace, a byte order mark, and the brackets and commas of a top-level array.
-            let is_between = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'[' | b',' | b']' | 0xEF | 0xBB | 0xBF);
-            self.at += self.text[self.at..].iter().take_while(|byte| is_between(byte)).count();
-            let rest = &self.text[self.at..];
+            let is_separator = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'[' | b',' | b']' | 0xEF | 0xBB | 0xBF);
+            self.offset += self.buffer[self.offset..].iter().take_while(|byte| is_separator(byte)).count();
+            let rest = &self.buffer[self.offset..];
             if !rest.is_empty() {
-                let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<Record<'_>>();
+                let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<JsonObject<'_>>();
                 match values.next() {
                     Some(Ok(record)) => {
                         let length = values.byte_offset();
                         // If the file's only object holds a whole table, replace the buffer with that table's records.
-                        if !std::mem::replace(&mut self.looked, true)
-                            && let Some(table) = whole::records(&record)?
+                        if !std::mem::replace(&mut self.checked_first_record, true)
+                            && let Some(table) = single_object::table_to_records(&record)?
                         {
                             if self.is_last(length)? {
-                                (self.text, self.at) = (table.into_bytes(), 0);
+                                (self.buffer, self.offset) = (table.into_bytes(), 0);
                             }
                             continue;
                         }
-                        self.columns.add(&record)?;
-                        self.at += length;
-                        self.count += 1;
+                        self.columns.append_record(&record)?;
+                        self.offset += length;
+                        self.records_read += 1;
                         return Ok(Some(length));
                     }
                     // Before failing, retry with Python's `NaN` and `Infinity` replaced by valid JSON.
-                    Some(Err(error)) if !error.is_eof() || self.ended => match whole::in_json(rest) {
-                        Some(text) => {
-                            (self.text, self.at) = (text, 0);
-                            continue;
+                    Some(Err(error)) if !error.is_eof() || self.is_eof => {
+                        match single_object::replace_non_finite_literals(rest) {
+                            Some(text) => {
+                                (self.buffer, self.offset) = (text, 0);
+                                continue;
+                            }
+                            None if !self.is_eof && single_object::ends_with_partial_literal(rest) => {}
+                            None => return Err(message_without_position(&error)),
                         }
-                        None if !self.ended && whole::may_be_cut(rest) => {}
-                        None => return Err(explained(&error)),
-                    },
+                    }
                     _ => {}
                 }
-            } else if self.ended {
+            } else if self.is_eof {
                 return Ok(None);
             }
-            self.fill()?;
+            self.refill_buffer()?;
         }
     }
 
     /// Returns whether the next record, which has `length` bytes, is the last one in the file.
     fn is_last(&mut self, length: usize) -> Result<bool, String> {
         loop {
-            if !self.text[self.at + length..].trim_ascii().is_empty() {
+            if !self.buffer[self.offset + length..].trim_ascii().is_empty() {
                 return Ok(false);
             }
-            if self.ended {
+            if self.is_eof {
                 return Ok(true);
             }
-            self.fill()?;
+            self.refill_buffer()?;
         }
     }
 
     /// Reads more input. The buffer at least doubles, so that a long record is parsed only a logarithmic number of
     /// times.
-    fn fill(&mut self) -> Result<(), String> {
-        self.text.drain(..self.at);
-        self.at = 0;
-        if self.text.len() > MAX_RECORD_BYTES {
+    fn refill_buffer(&mut self) -> Result<(), String> {
+        self.buffer.drain(..self.offset);
+        self.offset = 0;
+        if self.buffer.len() > MAX_RECORD_BYTES {
             return Err(format!("the record is longer than {} GiB; write one record per row", MAX_RECORD_BYTES >> 30));
         }
-        let enough = (2 * self.text.len()).clamp(PIECE, MAX_RECORD_BYTES + 1);
-        while self.text.len() < enough {
-            let piece = self.file.fill_buf().map_err(|error| error.to_string())?;
-            if piece.is_empty() {
-                self.ended = true;
+        let target_len = (2 * self.buffer.len()).clamp(READ_CHUNK_BYTES, MAX_RECORD_BYTES + 1);
+        while self.buffer.len() < target_len {
+            let chunk = self.file.fill_buf().map_err(|error| error.to_string())?;
+            if chunk.is_empty() {
+                self.is_eof = true;
                 return Ok(());
             }
-            let length = piece.len();
-            self.text.extend_from_slice(piece);
+            let length = chunk.len();
+            self.buffer.extend_from_slice(chunk);
             self.file.consume(length);
         }
         Ok(())
@@ -178,18 +196,18 @@ impl Records {
 }
 
 /// Returns the error message without its line and column, which are relative to the start of the record.
-fn explained(error: &serde_json::Error) -> String {
+fn message_without_position(error: &serde_json::Error) -> String {
     error.to_string().split(" at line ").next().unwrap_or_default().to_owned()
 }
 
 /// The fields of a JSON object in order, with unparsed values.
-struct Record<'a>(Vec<(Name<'a>, &'a RawValue)>);
+struct JsonObject<'a>(Vec<(JsonString<'a>, &'a RawValue)>);
 
-impl<'de> Deserialize<'de> for Record<'de> {
+impl<'de> Deserialize<'de> for JsonObject<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Fields;
-        impl<'de> Visitor<'de> for Fields {
-            type Value = Record<'de>;
+        struct ObjectVisitor;
+        impl<'de> Visitor<'de> for ObjectVisitor {
+            type Value = JsonObject<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a record `{\"column\": value, …}`")
@@ -200,137 +218,138 @@ impl<'de> Deserialize<'de> for Record<'de> {
                 while let Some(field) = map.next_entry()? {
                     fields.push(field);
                 }
-                Ok(Record(fields))
+                Ok(JsonObject(fields))
             }
         }
-        deserializer.deserialize_map(Fields)
+        deserializer.deserialize_map(ObjectVisitor)
     }
 }
 
 /// A JSON string that is borrowed from the input unless it contains escape sequences.
-struct Name<'a>(Cow<'a, str>);
+struct JsonString<'a>(Cow<'a, str>);
 
-impl<'de> Deserialize<'de> for Name<'de> {
+impl<'de> Deserialize<'de> for JsonString<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
-        impl<'de> Visitor<'de> for Text {
-            type Value = Name<'de>;
+        struct StringVisitor;
+        impl<'de> Visitor<'de> for StringVisitor {
+            type Value = JsonString<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string")
             }
 
             fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Self::Value, E> {
-                Ok(Name(Cow::Borrowed(text)))
+                Ok(JsonString(Cow::Borrowed(text)))
             }
 
             fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
-                Ok(Name(Cow::Owned(text.to_owned())))
+                Ok(JsonString(Cow::Owned(text.to_owned())))
             }
         }
-        deserializer.deserialize_str(Text)
+        deserializer.deserialize_str(StringVisitor)
     }
 }
 
 /// Builds a batch of string columns, one record at a time.
 #[derive(Default)]
-struct Columns {
+struct JsonBatchBuilder {
     names: HashMap<String, usize>,
-    columns: Vec<Column>,
+    columns: Vec<JsonColumnBuilder>,
     /// Flattened names of the fields that held an object in this batch.
     objects: HashSet<String>,
     /// Whether the set of columns is fixed, so that other fields are ignored.
-    closed: bool,
+    is_projected: bool,
     rows: usize,
 }
 
-struct Column {
+struct JsonColumnBuilder {
     name: String,
-    texts: StringBuilder,
+    values: StringBuilder,
     /// Whether all non-null values are JSON strings.
     quoted: bool,
     /// Whether any of its values is a string.
     has_strings: bool,
 }
 
-impl Columns {
+impl JsonBatchBuilder {
     /// Creates a builder that collects only the named columns.
-    fn only(names: impl Iterator<Item = String>) -> Self {
+    fn with_columns(names: impl Iterator<Item = String>) -> Self {
         let mut columns = Self::default();
         for name in names {
-            columns.at(&name);
+            columns.column_index(&name);
         }
-        columns.closed = true;
+        columns.is_projected = true;
         columns
     }
 
     /// Returns the index of a column, adding it if it is new. Returns `None` if the projection excludes it.
-    fn at(&mut self, name: &str) -> Option<usize> {
+    fn column_index(&mut self, name: &str) -> Option<usize> {
         if let Some(at) = self.names.get(name) {
             return Some(*at);
         }
-        if self.closed {
+        if self.is_projected {
             return None;
         }
         self.names.insert(name.to_owned(), self.columns.len());
-        self.columns.push(Column {
+        self.columns.push(JsonColumnBuilder {
             name: name.to_owned(),
-            texts: StringBuilder::with_capacity(0, 0),
+            values: StringBuilder::with_capacity(0, 0),
             quoted: true,
             has_strings: false,
         });
         Some(self.columns.len() - 1)
     }
 
-    fn add(&mut self, record: &Record<'_>) -> Result<(), String> {
-        self.fields("", record, 1)?;
+    fn append_record(&mut self, record: &JsonObject<'_>) -> Result<(), String> {
+        self.append_fields("", record, 1)?;
         self.rows += 1;
         Ok(())
     }
 
     /// Appends the fields of an object, flattening nested objects. `prefix` is the column name of the enclosing field.
-    fn fields(&mut self, above: &str, record: &Record<'_>, depth: usize) -> Result<(), String> {
+    fn append_fields(&mut self, prefix: &str, record: &JsonObject<'_>, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!(
-                "objects are nested more than {MAX_DEPTH} levels deep in `{above:.40}…`; flatten the field or store it as a string"
+                "objects are nested more than {MAX_DEPTH} levels deep in `{prefix:.40}…`; flatten the field or store it \
+                 as a string"
             ));
         }
-        for (Name(key), value) in &record.0 {
-            let name = if above.is_empty() { Cow::Borrowed(key.as_ref()) } else { Cow::Owned(format!("{above}_{key}")) };
+        for (JsonString(key), value) in &record.0 {
+            let name = if prefix.is_empty() { Cow::Borrowed(key.as_ref()) } else { Cow::Owned(format!("{prefix}_{key}")) };
             check_name_length(&name)?;
             let text = value.get();
             match text.as_bytes().first() {
                 Some(b'{') => {
-                    let within: Record<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
-                    self.fields(&name, &within, depth + 1)?;
-                    if !self.closed && self.objects.len() < MAX_COLUMNS && !self.objects.contains(name.as_ref()) {
+                    let nested: JsonObject<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+                    self.append_fields(&name, &nested, depth + 1)?;
+                    if !self.is_projected && self.objects.len() < MAX_COLUMNS && !self.objects.contains(name.as_ref()) {
                         self.objects.insert(name.into_owned());
                     }
                 }
                 Some(b'"') => {
-                    let Name(text) = serde_json::from_str(text).map_err(|error| error.to_string())?;
-                    self.value(&name, Some(&text), true)?;
+                    let JsonString(text) = serde_json::from_str(text).map_err(|error| error.to_string())?;
+                    self.append_value(&name, Some(&text), true)?;
                 }
-                Some(b'n') => self.value(&name, None, true)?,
-                _ => self.value(&name, Some(text), false)?,
+                Some(b'n') => self.append_value(&name, None, true)?,
+                _ => self.append_value(&name, Some(text), false)?,
             }
         }
         Ok(())
     }
 
-    fn value(&mut self, name: &str, text: Option<&str>, quoted: bool) -> Result<(), String> {
+    fn append_value(&mut self, name: &str, text: Option<&str>, quoted: bool) -> Result<(), String> {
         let rows = self.rows;
-        let Some(at) = self.at(name) else { return Ok(()) };
-        if at >= MAX_COLUMNS {
+        let Some(index) = self.column_index(name) else { return Ok(()) };
+        if index >= MAX_COLUMNS {
             let remedy = "write the table as an array of records, in pandas with `to_json(path, orient=\"records\")`";
             return Err(format!("more than {MAX_COLUMNS} columns; {remedy}"));
         }
-        let column = &mut self.columns[at];
-        if ArrayBuilder::len(&column.texts) > rows {
+        let column = &mut self.columns[index];
+        if ArrayBuilder::len(&column.values) > rows {
             return Err(format!("duplicate column `{name}`: two fields have this name after flattening"));
         }
-        column.texts.append_nulls(rows - ArrayBuilder::len(&column.texts));
-        column.texts.append_option(text);
+        column.values.append_nulls(rows - ArrayBuilder::len(&column.values));
+        column.values.append_option(text);
         column.quoted &= quoted;
         column.has_strings |= quoted && text.is_some();
         Ok(())
@@ -340,13 +359,13 @@ impl Columns {
         let rows = std::mem::take(&mut self.rows);
         let (mut fields, mut arrays): (Vec<_>, Vec<ArrayRef>) = (Vec::new(), Vec::new());
         for column in &mut self.columns {
-            column.texts.append_nulls(rows - ArrayBuilder::len(&column.texts));
-            let mut field = found(&column.name, std::mem::replace(&mut column.quoted, true));
+            column.values.append_nulls(rows - ArrayBuilder::len(&column.values));
+            let mut field = untyped_field(&column.name, std::mem::replace(&mut column.quoted, true));
             if std::mem::take(&mut column.has_strings) {
                 field.metadata_mut().insert(HAS_STRINGS.to_owned(), String::new());
             }
             fields.push(field);
-            arrays.push(Arc::new(column.texts.finish()));
+            arrays.push(Arc::new(column.values.finish()));
         }
         let count = RecordBatchOptions::new().with_row_count(Some(rows));
         let objects = self.objects.drain().map(|name| (name, OBJECT.to_owned())).collect();
@@ -371,7 +390,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Vec<String>, String> {
         let file = std::io::Cursor::new(text.as_bytes().to_vec());
-        let batch = Json.rows(Box::new(file), None)?.next().unwrap()?;
+        let batch = JsonFormat.read_batches(Box::new(file), None)?.next().unwrap()?;
         let column = |(field, column): (&Arc<arrow::datatypes::Field>, &ArrayRef)| {
             let values: Vec<&str> = column.as_string::<i32>().iter().map(|value| value.unwrap_or("∅")).collect();
             format!("{} {}", field.name(), values.join("|"))
@@ -380,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_and_lists_are_the_same_records() {
+    fn json_lines_and_arrays_give_the_same_rows() {
         let expected = ["a 1|2.50|∅", "b x\n\"y\"|∅|ü", "c_d ∅|true|∅", "c_e ∅|[1, 2]|∅"];
         let records =
             [r#"{"a": 1, "b": "x\n\"y\""}"#, r#"{"c": {"d": true, "e": [1, 2]}, "a": 2.50, "b": null}"#, r#"{"b": "ü"}"#];
@@ -395,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_record() {
+    fn errors_include_the_record_number() {
         for (text, expected) in [
             (r#"{"a": 1} {"a": }"#, "record 2: expected value"),
             (r#"{"a": 1} {"a": 2"#, "record 2: EOF while parsing an object"),
@@ -407,8 +426,8 @@ mod tests {
     }
 
     #[test]
-    fn records_longer_than_a_piece_are_whole() {
-        let long = "x".repeat(3 * PIECE);
+    fn records_longer_than_the_read_buffer_are_decoded() {
+        let long = "x".repeat(3 * READ_CHUNK_BYTES);
         let text = format!("{{\"a\": \"{long}\"}}\n{{\"a\": \"y\"}}");
         assert_eq!(read(&text).unwrap(), [format!("a {long}|y")]);
     }

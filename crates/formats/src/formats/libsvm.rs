@@ -10,17 +10,17 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Float64Array, RecordBatch, StringBuilder};
 use arrow::datatypes::{DataType, Field, Schema};
 
-use super::{Input, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
+use super::{BatchIterator, FileInput, MAX_RECORD_BYTES, RowFormat, batch_rows, untyped_field};
 
 /// The largest feature index. It is limited because each feature becomes a dense column.
-const MOST_FEATURES: usize = 16_384;
+const MAX_FEATURE_INDEX: usize = 16_384;
 const LABEL: &str = "label";
 const QUERY: &str = "qid";
 
 /// The LIBSVM format.
-pub(super) struct Libsvm;
+pub(super) struct LibsvmFormat;
 
-impl RowFormat for Libsvm {
+impl RowFormat for LibsvmFormat {
     fn is_text(&self) -> bool {
         true
     }
@@ -29,16 +29,16 @@ impl RowFormat for Libsvm {
         true
     }
 
-    fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String> {
+    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String> {
         let index = |field: &Arc<Field>| field.name().strip_prefix('f')?.parse::<usize>().ok();
         let features = wanted.map(|schema| schema.fields().iter().filter_map(index).collect());
-        Ok(Box::new(Lines { file, features, line: 0, ended: false }))
+        Ok(Box::new(LibsvmBatchReader { file, features, line: 0, ended: false }))
     }
 }
 
 /// An iterator that decodes LIBSVM lines to record batches.
-struct Lines {
-    file: Input,
+struct LibsvmBatchReader {
+    file: FileInput,
     /// The indexes of the features to read, or `None` for all.
     features: Option<Vec<usize>>,
     line: u64,
@@ -47,7 +47,7 @@ struct Lines {
 
 /// The parsed lines of one batch, in sparse form.
 #[derive(Default)]
-struct Block {
+struct SparseBatch {
     labels: StringBuilder,
     queries: StringBuilder,
     has_queries: bool,
@@ -58,11 +58,11 @@ struct Block {
     rows: usize,
 }
 
-impl Iterator for Lines {
+impl Iterator for LibsvmBatchReader {
     type Item = Result<RecordBatch, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut block = Block::default();
+        let mut block = SparseBatch::default();
         let mut line = String::new();
         while block.rows < batch_rows(self.features.as_ref().map_or(block.features.len(), Vec::len)) && !self.ended {
             line.clear();
@@ -74,33 +74,33 @@ impl Iterator for Lines {
                 Ok(_) => self.line += 1,
                 Err(error) => return Some(Err(error.to_string())),
             }
-            if let Err(message) = block.take_in(&line) {
+            if let Err(message) = block.parse_line(&line) {
                 self.ended = true;
                 return Some(Err(format!("line {}: {message}", self.line)));
             }
         }
-        (block.rows > 0).then(|| block.columns(self.features.as_deref()))
+        (block.rows > 0).then(|| block.into_record_batch(self.features.as_deref()))
     }
 }
 
-impl Block {
-    fn take_in(&mut self, line: &str) -> Result<(), String> {
-        let mut words = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
-        let Some(label) = words.next() else { return Ok(()) };
+impl SparseBatch {
+    fn parse_line(&mut self, line: &str) -> Result<(), String> {
+        let mut tokens = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
+        let Some(label) = tokens.next() else { return Ok(()) };
         if label.contains(':') {
             return Err(format!("expected a label at the start of the line, found `{label}`"));
         }
         self.labels.append_value(label);
         let mut query = None;
-        for word in words {
+        for word in tokens {
             let (index, value) = word.split_once(':').ok_or_else(|| format!("expected `index:value`, found `{word}`"))?;
             if index == QUERY {
                 query = Some(value);
                 continue;
             }
             let index: usize = index.parse().map_err(|_| format!("invalid feature index `{index}`"))?;
-            if index > MOST_FEATURES {
-                return Err(format!("feature index {index} exceeds the maximum of {MOST_FEATURES}"));
+            if index > MAX_FEATURE_INDEX {
+                return Err(format!("feature index {index} exceeds the maximum of {MAX_FEATURE_INDEX}"));
             }
             let value = value.parse().map_err(|_| format!("`{value}` is not a number"))?;
             self.cells.push((self.rows, index, value));
@@ -113,7 +113,7 @@ impl Block {
     }
 
     /// Converts the entries to dense columns: the `wanted` features, or all that occur in this batch.
-    fn columns(mut self, wanted: Option<&[usize]>) -> Result<RecordBatch, String> {
+    fn into_record_batch(mut self, wanted: Option<&[usize]>) -> Result<RecordBatch, String> {
         let mut features: Vec<usize> = match wanted {
             Some(wanted) => wanted.to_vec(),
             None => self.features.iter().copied().collect(),
@@ -126,10 +126,10 @@ impl Block {
                 values[at][row] = value;
             }
         }
-        let mut fields = vec![found(LABEL, false)];
+        let mut fields = vec![untyped_field(LABEL, false)];
         let mut columns: Vec<ArrayRef> = vec![Arc::new(self.labels.finish())];
         if self.has_queries {
-            fields.push(found(QUERY, false));
+            fields.push(untyped_field(QUERY, false));
             columns.push(Arc::new(self.queries.finish()));
         }
         for (feature, values) in features.into_iter().zip(values) {
@@ -149,11 +149,11 @@ mod tests {
     use super::*;
 
     fn read(text: &'static str, wanted: Option<&Schema>) -> Result<RecordBatch, String> {
-        Libsvm.rows(Box::new(text.as_bytes()), wanted)?.next().unwrap()
+        LibsvmFormat.read_batches(Box::new(text.as_bytes()), wanted)?.next().unwrap()
     }
 
     #[test]
-    fn what_a_line_leaves_out_is_zero() {
+    fn omitted_features_are_zero() {
         let text = "+1 1:0.5 3:2 # a remark\n\n-1 qid:7 2:1e3\n";
         let batch = read(text, None).unwrap();
         let names: Vec<_> = batch.schema_ref().fields().iter().map(|f| f.name().clone()).collect();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_include_the_line_number() {
         for (text, expected) in [
             ("1 1:2\n1 x\n", "line 2: expected `index:value`, found `x`"),
             ("1:2\n", "line 1: expected a label at the start of the line, found `1:2`"),

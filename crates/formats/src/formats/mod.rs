@@ -6,14 +6,14 @@
 
 mod arrow_ipc;
 mod avro;
-mod by_rows;
 mod delimited;
 mod json;
 mod libsvm;
 mod parquet;
 mod random_access;
+mod row_format;
 mod row_pass;
-mod survey;
+mod schema_inference;
 
 use std::collections::HashMap;
 use std::io::{self, BufRead};
@@ -24,39 +24,39 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use sheaf_job::{CsvOptions, Format, Table};
+use sheaf_job::{CsvOptions, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::batches::cast_strict;
-use crate::error::DataError;
-use crate::pin::PinnedFile;
-use crate::source::{QueryTable, Source, Surveyed};
-use crate::stores::Stores;
-use crate::table::{Facts, OpenTable};
+use crate::source::{DatasetSource, QueryTable, TableSurvey};
+use crate::table::{OpenTable, TableFileStats};
 use crate::text;
-use by_rows::ByRows;
 pub use random_access::FileBytes;
 use random_access::RangeReader;
+use row_format::RowFormatAdapter;
 pub(crate) use row_pass::RowPass;
 
 /// A buffered reader over the decompressed content of a file.
-type Input = Box<dyn BufRead + Send>;
+type FileInput = Box<dyn BufRead + Send>;
 
 /// The record batches of a file in order. An error is a message about the file's content.
-type Rows = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
+type BatchIterator = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
 
 /// Returns the implementation of a format.
-pub fn of(format: Format) -> &'static dyn FileFormat {
+pub fn file_format(format: TableFormat) -> &'static dyn FileFormat {
     match format {
         // The data files of a Delta table are Parquet files. The log only selects them.
-        Format::Parquet | Format::Delta => &self::parquet::Parquet,
-        Format::Csv => &delimited::Delimited,
-        Format::Json => &ByRows(Format::Json, &json::Json),
-        Format::Arrow => &ByRows(Format::Arrow, &arrow_ipc::ArrowIpc),
-        Format::Avro => &ByRows(Format::Avro, &avro::Avro),
-        Format::Libsvm => &ByRows(Format::Libsvm, &libsvm::Libsvm),
+        TableFormat::Parquet | TableFormat::Delta => &self::parquet::ParquetFormat,
+        TableFormat::Csv => &delimited::CsvFormat,
+        TableFormat::Json => &RowFormatAdapter(TableFormat::Json, &json::JsonFormat),
+        TableFormat::Arrow => &RowFormatAdapter(TableFormat::Arrow, &arrow_ipc::ArrowIpc),
+        TableFormat::Avro => &RowFormatAdapter(TableFormat::Avro, &avro::AvroFormat),
+        TableFormat::Libsvm => &RowFormatAdapter(TableFormat::Libsvm, &libsvm::LibsvmFormat),
     }
 }
 
@@ -65,30 +65,36 @@ pub fn of(format: Format) -> &'static dyn FileFormat {
 pub trait FileFormat: Sync {
     /// Reads the columns, load units and statistics of the files, not including partition columns. `at` is the table's
     /// path in the job file, for error messages.
-    async fn open(&self, stores: &Stores, files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError>;
+    async fn open(
+        &self,
+        stores: &StoreRegistry,
+        files: Vec<PinnedFile>,
+        table: &TableSpec,
+        at: &str,
+    ) -> Result<OpenTable, DataError>;
 
     /// Opens a table that was pinned earlier and has no stored result of schema inference.
-    async fn reopen(&self, stores: &Stores, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
-        let like = Table::default();
-        self.open(stores, table.files.clone(), &like, at).await
+    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
+        let default_table = TableSpec::default();
+        self.open(stores, table.files.clone(), &default_table, at).await
     }
 
     /// Returns the source and the statistics of a table from its stored result of schema inference. No file is opened.
-    fn known(&self, table: &QueryTable, surveyed: Surveyed) -> (Source, Facts);
+    fn restore_metadata(&self, table: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats);
 
     /// Returns whether a scan can use its filters to skip rows.
-    fn skips_rows(&self) -> bool {
+    fn supports_pruning(&self) -> bool {
         false
     }
 
     /// Returns whether [`FileFormat::open`] itself warns about values in the files that differ from the partition
     /// values in their paths.
-    fn compares_with_folders(&self) -> bool {
+    fn checks_partition_values(&self) -> bool {
         false
     }
 
     /// Returns the decoder for whole files, if the format is not scanned by one of DataFusion's own file sources.
-    fn by_rows(&self) -> Option<&'static dyn RowFormat> {
+    fn as_row_format(&self) -> Option<&'static dyn RowFormat> {
         None
     }
 }
@@ -110,20 +116,20 @@ pub trait RowFormat: Sync {
     ///
     /// # Errors
     /// The file is not in this format.
-    fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String>;
+    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String>;
 
     /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is
     /// then read by [`RowFormat::read_batches`].
     ///
     /// # Errors
     /// The footer is missing or corrupt.
-    fn indexed_rows(&self, _file: RangeReader) -> Result<Option<Rows>, String> {
+    fn read_indexed_batches(&self, _file: RangeReader) -> Result<Option<BatchIterator>, String> {
         Ok(None)
     }
 }
 
 /// Drops zero-byte files, unless all files are empty. Spark writes such files for partitions without rows.
-fn with_bytes(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
+fn drop_empty_files(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
     if files.iter().any(|file| file.size > 0) {
         files.retain(|file| file.size > 0);
     }
@@ -137,7 +143,7 @@ const BATCH_VALUES: usize = 1 << 23;
 /// The longest JSON record or LIBSVM line. A record is held in memory as a whole.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 /// The number of decoded batches that are buffered for the consumer.
-const AHEAD: usize = 2;
+const BUFFERED_BATCHES: usize = 2;
 
 /// Returns how many rows of a table of this width are decoded at once.
 fn batch_rows(columns: usize) -> usize {
@@ -145,58 +151,58 @@ fn batch_rows(columns: usize) -> usize {
 }
 
 /// The metadata key that marks a string field whose type must be inferred from its values.
-const FOUND: &str = "found";
+const UNTYPED_KEY: &str = "found";
 
 /// Returns a string field whose type must be inferred from its values. `quoted` is true if the file writes all of them
 /// as quoted strings.
-fn found(name: &str, quoted: bool) -> Field {
-    let how = if quoted { "quoted" } else { "bare" };
-    Field::new(name, DataType::Utf8, true).with_metadata(HashMap::from([(FOUND.to_owned(), how.to_owned())]))
+fn untyped_field(name: &str, quoted: bool) -> Field {
+    let quoting = if quoted { "quoted" } else { "bare" };
+    Field::new(name, DataType::Utf8, true).with_metadata(HashMap::from([(UNTYPED_KEY.to_owned(), quoting.to_owned())]))
 }
 
 /// Returns the options for parsing string values in text formats other than CSV.
-fn options() -> CsvOptions {
+fn value_parse_options() -> CsvOptions {
     CsvOptions { lenient: true, ..CsvOptions::default() }
 }
 
 /// Reads a file as batches with the table's schema. `location` identifies the file in errors.
-pub fn rows(
+pub fn read_with_schema(
     format: &'static dyn RowFormat,
     location: String,
     bytes: FileBytes,
     schema: SchemaRef,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
     let wanted = Arc::clone(&schema);
-    let raw = raw(format, location.clone(), bytes, Some(wanted));
-    raw.map(move |batch| fitted(&batch?, &schema).map_err(|message| DataError::input(&location, message))).boxed()
+    let raw = read_raw_batches(format, location.clone(), bytes, Some(wanted));
+    raw.map(move |batch| adapt_to_schema(&batch?, &schema).map_err(|message| DataError::input(&location, message))).boxed()
 }
 
 /// Reads a file as batches with the format's own columns. Decoding runs on a blocking thread.
-fn raw(
+fn read_raw_batches(
     format: &'static dyn RowFormat,
     location: String,
     bytes: FileBytes,
     wanted: Option<SchemaRef>,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(BUFFERED_BATCHES);
     let runtime = Handle::current();
     let (name, task) = (location.clone(), move || {
         // Decoders reduce I/O errors to strings, so the original error is saved here.
-        let broken = Arc::new(Mutex::new(None));
-        let keep = Arc::clone(&broken);
-        let remember = move |error: DataError| {
+        let saved_error = Arc::new(Mutex::new(None));
+        let error_slot = Arc::clone(&saved_error);
+        let save_error = move |error: DataError| {
             let text = error.to_string();
-            *keep.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            *error_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
             io::Error::other(text)
         };
-        let (bytes, ranges) = bytes.split(runtime.clone(), remember.clone());
-        let file = Box::new(SyncIoBridge::new_with_handle(StreamReader::new(bytes.map_err(remember)), runtime));
+        let (bytes, ranges) = bytes.split(runtime.clone(), save_error.clone());
+        let file = Box::new(SyncIoBridge::new_with_handle(StreamReader::new(bytes.map_err(save_error)), runtime));
         let error = |message: String| {
-            let kept = broken.lock().unwrap_or_else(PoisonError::into_inner).take();
-            kept.unwrap_or_else(|| DataError::input(&location, message))
+            let original = saved_error.lock().unwrap_or_else(PoisonError::into_inner).take();
+            original.unwrap_or_else(|| DataError::input(&location, message))
         };
-        let indexed = ranges.and_then(|ranges| format.indexed_rows(ranges).transpose());
-        let rows = match indexed.unwrap_or_else(|| format.rows(file, wanted.as_deref())) {
+        let indexed = ranges.and_then(|ranges| format.read_indexed_batches(ranges).transpose());
+        let rows = match indexed.unwrap_or_else(|| format.read_batches(file, wanted.as_deref())) {
             Ok(rows) => rows,
             Err(message) => return drop(sender.blocking_send(Err(error(message)))),
         };
@@ -225,17 +231,19 @@ fn raw(
 
 /// Converts a batch to the table's schema. Columns are matched by name and cast, and missing columns are filled with
 /// nulls.
-fn fitted(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, String> {
+fn adapt_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, String> {
     // Reversed, so that the first of several columns with one name wins.
     let fields = batch.schema_ref().fields().iter().enumerate().rev();
-    let by_name: HashMap<&str, (usize, &Field)> = fields.map(|(at, field)| (field.name().as_str(), (at, &**field))).collect();
+    let by_name: HashMap<&str, (usize, &Field)> =
+        fields.map(|(index, field)| (field.name().as_str(), (index, &**field))).collect();
     let column = |field: &Arc<Field>| -> Result<ArrayRef, String> {
-        let Some(&(at, own)) = by_name.get(field.name().as_str()) else {
+        let Some(&(index, file_field)) = by_name.get(field.name().as_str()) else {
             return Ok(new_null_array(field.data_type(), batch.num_rows()));
         };
-        let values = batch.column(at);
-        if own.metadata().contains_key(FOUND) {
-            return text::values(values, field.name(), field.data_type(), &options()).map_err(|(_, message)| message);
+        let values = batch.column(index);
+        if file_field.metadata().contains_key(UNTYPED_KEY) {
+            return text::parse_column(values, field.name(), field.data_type(), &value_parse_options())
+                .map_err(|(_, message)| message);
         }
         cast_strict(values, field.data_type()).map_err(|error| format!("column `{}`: {}", field.name(), error.strip_backtrace()))
     };

@@ -1,64 +1,95 @@
 //! Parquet tables. The schema and the row counts come from the file footers, and each row group is one load unit.
 
 use async_trait::async_trait;
-use sheaf_job::{Format, JobError, Table};
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::read_transform::{FileDecoding, ParquetRewrite};
+use sheaf_storage::stores::StoreRegistry;
 
 use super::FileFormat;
-use crate::error::DataError;
 use crate::parquet_file::{FooterSummary, ParquetFile};
-use crate::pin::PinnedFile;
-use crate::read_transform::{Packing, Rewritten};
-use crate::source::{QueryTable, Source, Surveyed};
-use crate::stores::Stores;
-use crate::table::{Facts, Merged, OpenTable, Partitions, merged};
+use crate::source::{DatasetSource, QueryTable, TableSurvey};
+use crate::table::{MergedSchema, OpenTable, TableFileStats, TablePartitions, merge_schemas};
 
 /// The Parquet format.
-pub(super) struct Parquet;
+pub(super) struct ParquetFormat;
 
 #[async_trait]
-impl FileFormat for Parquet {
-    async fn open(&self, stores: &Stores, files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError> {
+impl FileFormat for ParquetFormat {
+    async fn open(
+        &self,
+        stores: &StoreRegistry,
+        files: Vec<PinnedFile>,
+        table: &TableSpec,
+        at: &str,
+    ) -> Result<OpenTable, DataError> {
         open_parquet(stores, files, table, at).await
     }
 
-    fn known(&self, _: &QueryTable, surveyed: Surveyed) -> (Source, Facts) {
-        (Source::Parquet, Facts::Rows { rows: surveyed.rows })
+    fn restore_metadata(&self, _: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Parquet, TableFileStats::Rows { rows: surveyed.rows })
     }
 
-    fn skips_rows(&self) -> bool {
+    fn supports_pruning(&self) -> bool {
         true
     }
 }
 
-async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError> {
+async fn open_parquet(
+    stores: &StoreRegistry,
+    mut files: Vec<PinnedFile>,
+    table: &TableSpec,
+    job_path: &str,
+) -> Result<OpenTable, DataError> {
     if !table.schema.is_empty() {
-        let error = JobError::at(format!("{at}.schema"), "`schema` cannot be set for a Parquet table, because its files define the column types");
+        let error = JobError::at(
+            format!("{job_path}.schema"),
+            "`schema` cannot be set for a Parquet table, because its files define the column types",
+        );
         return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
     let footers = FooterSummary::read_cached(stores, &files).await?;
     let found: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
-    let Merged { columns, is_uneven, warnings } = merged(&found)?;
-    let twins = footers.first().map(twins).unwrap_or_default();
-    let warnings = twins.into_iter().chain(warnings).map(|warning| format!("{at}: {warning}")).collect();
+    let MergedSchema { columns, has_mixed_schemas: is_uneven, warnings } = merge_schemas(&found)?;
+    let twins = footers.first().map(duplicate_column_warnings).unwrap_or_default();
+    let warnings = twins.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
     let (units, rows, is_retyped) = (footers.units.clone(), footers.rows(), footers.is_retyped);
-    let facts = if is_uneven || is_retyped { Facts::Rows { rows } } else { Facts::Parquet(footers) };
-    let (mut source, partitions, format) = (Source::Parquet, Partitions::default(), Format::Parquet);
+    let facts = if is_uneven || is_retyped { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };
+    let (mut source, partitions, format) = (DatasetSource::Parquet, TablePartitions::default(), TableFormat::Parquet);
     if is_retyped {
         // DataFusion's Parquet reader would use the file's own names and types, so the files are converted to Arrow
         // streams instead.
-        source = Source::Rows(Format::Arrow);
-        files
-            .iter_mut()
-            .for_each(|file| file.packing = Some(Packing { rewritten: Some(Rewritten::default()), ..Packing::default() }));
+        source = DatasetSource::Rows(TableFormat::Arrow);
+        files.iter_mut().for_each(|file| {
+            file.packing = Some(FileDecoding { rewritten: Some(ParquetRewrite::default()), ..FileDecoding::default() })
+        });
     }
-    Ok(OpenTable { format, source, files, columns, units, partitions, is_stated: false, is_uneven, facts, warnings })
+    Ok(OpenTable {
+        format,
+        source,
+        files,
+        columns,
+        units,
+        partitions,
+        has_log_metadata: false,
+        has_mixed_schemas: is_uneven,
+        stats: facts,
+        warnings,
+    })
 }
 
 /// Returns a warning for each column that was renamed because its name is a duplicate.
-fn twins(file: &ParquetFile) -> Vec<String> {
-    let given = file.schema().fields().iter().zip(file.names()).enumerate().filter(|(_, (field, name))| field.name() != name);
-    let told = given.map(|(at, (field, name))| {
+fn duplicate_column_warnings(file: &ParquetFile) -> Vec<String> {
+    let renamed = file
+        .schema()
+        .fields()
+        .iter()
+        .zip(file.unique_column_names())
+        .enumerate()
+        .filter(|(_, (field, name))| field.name() != name);
+    let warnings = renamed.map(|(at, (field, name))| {
         format!("duplicate column name `{}`: the column at position {} was renamed to `{name}`", field.name(), at + 1)
     });
-    told.collect()
+    warnings.collect()
 }

@@ -10,10 +10,10 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedObject;
 use tokio::runtime::Handle;
 
-use crate::error::DataError;
-use crate::pin::PinnedObject;
 use crate::{pinned, text};
 
 /// The minimum number of bytes that one request fetches, so that a file of many small batches needs few requests.
@@ -33,8 +33,8 @@ pub struct FileBytes {
 
 impl FileBytes {
     /// Opens a pinned file.
-    pub(super) fn of_pinned(object: PinnedObject) -> Self {
-        let stream = text::text(&object, &object.file().packing.clone().unwrap_or_default());
+    pub(super) fn from_pinned(object: PinnedObject) -> Self {
+        let stream = text::decoded_text(&object, &object.file().packing.clone().unwrap_or_default());
         let size = object.file().packing.is_none().then_some(object.file().size);
         let fetch = move |range: Range<u64>| {
             let object = object.clone();
@@ -44,13 +44,13 @@ impl FileBytes {
     }
 
     /// Opens a range of a plain pinned file as a file of its own that begins with `header`.
-    pub(super) fn of_range(object: PinnedObject, header: Bytes, range: Range<u64>) -> Self {
-        let stream = stream::iter([Ok(header)]).chain(object.clone().pieces(range)).boxed();
-        Self { stream, size: None, ..Self::of_pinned(object) }
+    pub(super) fn from_range(object: PinnedObject, header: Bytes, range: Range<u64>) -> Self {
+        let stream = stream::iter([Ok(header)]).chain(object.clone().stream_range(range)).boxed();
+        Self { stream, size: None, ..Self::from_pinned(object) }
     }
 
     /// Opens an object of the store of pinned files. Errors name it as `location`.
-    pub async fn of_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
+    pub async fn from_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
         let failed = move |error: object_store::Error| DataError::store("read", &location, error);
         let stream = store.get(&meta.location).await?.into_stream().map_err(failed.clone()).boxed();
         let size = (!pinned::is_converted(&meta.location)).then_some(meta.size);

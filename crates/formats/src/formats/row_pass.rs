@@ -10,15 +10,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
-use sheaf_job::Format;
+use sheaf_job::TableFormat;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{PinnedFile, PinnedObject};
+use sheaf_storage::stores::StoreRegistry;
 
 use super::avro::{SYNC_MARKER_BYTES, measure_header};
-use super::{FOUND, FileBytes, RowFormat, json, of, options, raw};
-use crate::error::DataError;
-use crate::pin::{PinnedFile, PinnedObject};
+use super::{FileBytes, RowFormat, UNTYPED_KEY, file_format, json, read_raw_batches, value_parse_options};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, read_tail};
-use crate::stores::Stores;
-use crate::text::{DetectedPacking, Guess, MAX_COLUMNS};
+use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference};
 use crate::{types, vectors};
 
 /// The extensions of compressed files, which cannot be read from the middle.
@@ -28,12 +28,12 @@ const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
 
 /// Infers the columns of a table whose files are read row by row.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct RowPass(pub(super) Format);
+pub(crate) struct RowPass(pub(super) TableFormat);
 
 /// The summary of a file or a range.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct RowSummary {
-    pub(super) packing: DetectedPacking,
+    pub(super) packing: DetectedDecoding,
     /// The columns in the order of their first occurrence.
     pub(super) columns: Vec<ColumnValues>,
     /// The names of the JSON fields that hold an object in some record.
@@ -66,7 +66,7 @@ pub(super) enum TypeEvidence {
 /// The summary of values that are stored as text.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct TextValues {
-    pub(super) guess: Guess,
+    pub(super) guess: TypeInference,
     /// Whether any value is not a JSON string.
     pub(super) has_bare: bool,
     /// Whether any value is a JSON string.
@@ -91,13 +91,13 @@ impl TextValues {
     fn add(&mut self, field: &Field, array: &ArrayRef) {
         let texts = array.as_string::<i32>();
         if array.null_count() < array.len() {
-            let is_bare = field.metadata().get(FOUND).is_some_and(|how| how != "quoted");
+            let is_bare = field.metadata().get(UNTYPED_KEY).is_some_and(|how| how != "quoted");
             self.has_bare |= is_bare;
             self.has_string_batch |= !is_bare;
             self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS);
-            self.has_non_lists = self.has_non_lists || !texts.iter().flatten().all(vectors::is_written);
+            self.has_non_lists = self.has_non_lists || !texts.iter().flatten().all(vectors::is_vector_literal);
         }
-        self.guess.see_all(texts, &options());
+        self.guess.observe_batch(texts, &value_parse_options());
     }
 
     fn merge(&mut self, next: Self) {
@@ -132,7 +132,7 @@ impl ColumnValues {
 impl RowSummary {
     async fn read(format: &'static dyn RowFormat, location: &str, bytes: FileBytes) -> Result<Self, DataError> {
         let (mut summary, mut positions) = (Self::default(), HashMap::new());
-        let mut batches = raw(format, location.to_owned(), bytes, None);
+        let mut batches = read_raw_batches(format, location.to_owned(), bytes, None);
         loop {
             match InputError::capture(batches.try_next().await)? {
                 Ok(Some(batch)) => summary.add(&batch, &mut positions),
@@ -148,7 +148,7 @@ impl RowSummary {
         self.objects.extend(marked.map(|(name, _)| name.clone()));
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
             let position = *positions.entry(field.name().clone()).or_insert_with(|| {
-                let evidence = match field.metadata().contains_key(FOUND) {
+                let evidence = match field.metadata().contains_key(UNTYPED_KEY) {
                     true => TypeEvidence::Inferred(Box::default()),
                     false => TypeEvidence::Declared(Vec::new()),
                 };
@@ -158,7 +158,7 @@ impl RowSummary {
             let column = &mut self.columns[position];
             column.has_values |= array.null_count() < array.len();
             let TypeEvidence::Inferred(values) = &mut column.evidence else {
-                column.declare(types::name_of(field));
+                column.declare(types::field_type_name(field));
                 continue;
             };
             values.add(field, array);
@@ -177,12 +177,12 @@ fn is_list_of_records(values: &ArrayRef) -> bool {
 
 impl RowPass {
     fn reader(&self) -> Result<&'static dyn RowFormat, DataError> {
-        of(self.0).by_rows().ok_or_else(|| DataError::internal(self.0.name(), "the format is not read row by row"))
+        file_format(self.0).as_row_format().ok_or_else(|| DataError::internal(self.0.name(), "the format is not read row by row"))
     }
 
     /// Returns the header that a decoder needs before a range, and the bytes that end a record or a block of records.
     async fn find_framing(&self, object: &PinnedObject) -> Result<Option<(Bytes, Bytes)>, DataError> {
-        if self.0 != Format::Avro {
+        if self.0 != TableFormat::Avro {
             return Ok(Some((Bytes::new(), Bytes::from_static(b"\n"))));
         }
         for length in AVRO_HEADER_WINDOWS {
@@ -201,29 +201,30 @@ impl FilePass for RowPass {
     const RANGE_KIND: &'static str = "rows_range";
     type Summary = RowSummary;
 
-    async fn read_file(&self, stores: &Stores, file: &PinnedFile) -> Result<RowSummary, DataError> {
-        let (format, mut file, mut packing) = (self.reader()?, file.clone(), DetectedPacking::default());
+    async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<RowSummary, DataError> {
+        let (format, mut file, mut packing) = (self.reader()?, file.clone(), DetectedDecoding::default());
         if format.is_text() {
-            packing = DetectedPacking::detect(stores, &file).await?;
-            file.packing = packing.to_packing();
+            packing = DetectedDecoding::detect(stores, &file).await?;
+            file.packing = packing.to_decoding();
         }
-        let summary = RowSummary::read(format, &file.location, FileBytes::of_pinned(file.open(stores)?)).await?;
+        let summary = RowSummary::read(format, &file.location, FileBytes::from_pinned(file.open(stores)?)).await?;
         Ok(RowSummary { packing, ..summary })
     }
 
     fn can_split(&self, file: &PinnedFile) -> bool {
         let location = file.location.to_ascii_lowercase();
-        matches!(self.0, Format::Json | Format::Libsvm | Format::Avro) && !COMPRESSED.iter().any(|end| location.ends_with(end))
+        matches!(self.0, TableFormat::Json | TableFormat::Libsvm | TableFormat::Avro)
+            && !COMPRESSED.iter().any(|end| location.ends_with(end))
     }
 
     async fn read_range(
         &self,
-        stores: &Stores,
+        stores: &StoreRegistry,
         file: &PinnedFile,
         range: Range<u64>,
     ) -> Result<Option<RangeSummary<RowSummary>>, DataError> {
-        let format: &'static dyn RowFormat = if self.0 == Format::Json { &json::JsonRange } else { self.reader()? };
-        if range.start == 0 && format.is_text() && DetectedPacking::detect(stores, file).await?.to_packing().is_some() {
+        let format: &'static dyn RowFormat = if self.0 == TableFormat::Json { &json::JsonRange } else { self.reader()? };
+        if range.start == 0 && format.is_text() && DetectedDecoding::detect(stores, file).await?.to_decoding().is_some() {
             return Ok(None);
         }
         let object = file.open(stores)?;
@@ -238,7 +239,7 @@ impl FilePass for RowPass {
         }
         // A line break within a JSON record cuts the record, which is an error in the range before it.
         let header = if bytes.start == 0 { Bytes::new() } else { header };
-        let summary = RowSummary::read(format, &file.location, FileBytes::of_range(object, header, bytes.clone())).await?;
+        let summary = RowSummary::read(format, &file.location, FileBytes::from_range(object, header, bytes.clone())).await?;
         Ok(summary.error.is_none().then_some(RangeSummary { bytes, summary }))
     }
 
@@ -248,7 +249,7 @@ impl FilePass for RowPass {
             match positions.get(&column.name) {
                 Some(position) => summary.columns[*position].merge(column),
                 // New LIBSVM features are sorted within each batch, so their order depends on where the batches end.
-                None if self.0 == Format::Libsvm => return None,
+                None if self.0 == TableFormat::Libsvm => return None,
                 None => summary.columns.push(column),
             }
         }

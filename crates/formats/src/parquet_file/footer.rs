@@ -11,13 +11,13 @@ use futures::future::BoxFuture;
 use parquet::arrow::async_reader::MetadataFetch;
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
+use sheaf_storage::pin::PinnedObject;
+use sheaf_storage::stores::metadata_cache::{ContentKey, EncodedFooter};
 
 use super::external;
-use crate::pin::PinnedObject;
-use crate::stores::metadata_cache::{ContentKey, EncodedFooter};
 
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
-const FOOTER_GUESS: u64 = 64 << 10;
+const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Serves the decoder from bytes that are already in memory where it can, and records the ranges that it asks for.
 struct FooterSource<'a> {
@@ -52,7 +52,7 @@ pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     let available = match cache.and_then(|(cache, key)| cache.get(key)) {
         Some(cached) => cached,
         None => {
-            let start = size.saturating_sub(FOOTER_GUESS);
+            let start = size.saturating_sub(FOOTER_PREFETCH_BYTES);
             Arc::new(EncodedFooter(vec![(start, object.read(start..size).await.map_err(external)?)]))
         }
     };

@@ -5,13 +5,13 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
+use sheaf_storage::stores::StoreRegistry;
 
 use super::ParquetFile;
 use super::summary::FooterFacts;
-use crate::error::DataError;
-use crate::pin::{PARALLEL, PinnedFile};
 use crate::schema_tasks::{InputError, SchemaTask};
-use crate::stores::Stores;
 
 /// Reads the footers of consecutive files.
 #[derive(Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct FooterReport {
 impl FooterTask {
     /// Divides the files of a table into tasks.
     pub(super) fn divide(files: &[PinnedFile]) -> Vec<Self> {
-        files.chunks(2 * PARALLEL).map(|files| Self(files.to_vec())).collect()
+        files.chunks(2 * MAX_CONCURRENT_OPENS).map(|files| Self(files.to_vec())).collect()
     }
 }
 
@@ -41,12 +41,12 @@ impl SchemaTask for FooterTask {
         self.0.first().map_or("", |file| &file.location)
     }
 
-    async fn run(&self, stores: &Stores) -> Result<Self::Output, DataError> {
+    async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         let opens = futures::stream::iter((0..self.0.len()).map(|index| ParquetFile::open(stores, &self.0[index])));
-        let (mut opened, mut reports) = (opens.buffered(PARALLEL), Vec::new());
+        let (mut opened, mut reports) = (opens.buffered(MAX_CONCURRENT_OPENS), Vec::new());
         while let Some(file) = opened.next().await {
             reports.push(InputError::capture(file)?.map(|file| {
-                let schema = format!("{:?} {:?}", file.names(), file.metadata().file_metadata().schema());
+                let schema = format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
                 FooterReport { facts: FooterFacts::of(&file), schema_digest: Sha256::digest(schema).into() }
             }));
         }

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 use parquet::file::metadata::ParquetMetaData;
 use serde::{Deserialize, Serialize};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
+use sheaf_storage::stores::StoreRegistry;
+use sheaf_storage::stores::metadata_cache::ContentKey;
 
 use super::{FooterTask, ParquetFile, find_leaves};
-use crate::error::DataError;
-use crate::pin::{PARALLEL, PinnedFile};
 use crate::schema_tasks::TaskRunner;
-use crate::source::Unit;
-use crate::stores::Stores;
-use crate::stores::metadata_cache::ContentKey;
+use crate::source::LoadUnit;
 use crate::types::{self, ColumnSpec};
 
 /// The memory limit of the sample: about 500 footers of 30 columns and one row group.
@@ -56,13 +56,18 @@ pub(super) struct FooterFacts {
 
 impl FooterFacts {
     pub(super) fn of(file: &ParquetFile) -> Self {
-        let specs = file.names().into_iter().enumerate().map(|(at, name)| ColumnSpec { name, kind: file.kind(at) }).collect();
+        let specs = file
+            .unique_column_names()
+            .into_iter()
+            .enumerate()
+            .map(|(at, name)| ColumnSpec { name, kind: file.column_type_name(at) })
+            .collect();
         let columns = file.schema().fields().iter().enumerate().map(|(at, field)| ColumnSummary {
             nulls: count_nulls(file.metadata(), at),
             has_reliable_statistics: types::source_type(field.data_type()).is_some()
                 && !has_misleading_statistics(file.metadata(), at),
         });
-        Self { row_groups: file.row_groups().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
+        Self { row_groups: file.row_group_rows().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
     }
 }
 
@@ -70,7 +75,7 @@ impl FooterFacts {
 #[derive(Debug, Default)]
 pub struct FooterSummary {
     /// A load unit for each row group.
-    pub units: Vec<Unit>,
+    pub units: Vec<LoadUnit>,
     /// The columns of each file. Consecutive files with equal columns share one list.
     pub file_columns: Vec<Arc<[ColumnSpec]>>,
     /// Facts by column position. They are only meaningful if all files have the same columns.
@@ -84,7 +89,7 @@ pub struct FooterSummary {
 impl FooterSummary {
     /// Returns the summary from the cache, or reads the footers. A job plans its tables when it is submitted and again
     /// when it starts.
-    pub(crate) async fn read_cached(stores: &Stores, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
+    pub(crate) async fn read_cached(stores: &StoreRegistry, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
         let key = ContentKey::of_files(files);
         if let Some(summary) = key.and_then(|key| stores.summary_cache().get(key)?.downcast::<Self>().ok()) {
             return Ok(summary);
@@ -99,14 +104,18 @@ impl FooterSummary {
     /// Reads the footers of all files, and calls `visit` with each file in order. The footer that it gets may be that of
     /// another file with the same schema, so `visit` must look at nothing but the schema.
     pub(crate) async fn read(
-        stores: &Stores,
+        stores: &StoreRegistry,
         files: &[PinnedFile],
         mut visit: impl FnMut(&PinnedFile, &ParquetFile) -> Result<(), DataError> + Send,
     ) -> Result<Self, DataError> {
         Self::read_with(stores, files, Some(&mut visit)).await
     }
 
-    async fn read_with(stores: &Stores, files: &[PinnedFile], mut visit: Option<SchemaVisitor<'_>>) -> Result<Self, DataError> {
+    async fn read_with(
+        stores: &StoreRegistry,
+        files: &[PinnedFile],
+        mut visit: Option<SchemaVisitor<'_>>,
+    ) -> Result<Self, DataError> {
         let runner = TaskRunner::for_footers(stores, files).await;
         let mut summary = Self::default();
         if !runner.is_distributed() {
@@ -159,7 +168,7 @@ impl FooterSummary {
     fn add(&mut self, FooterFacts { row_groups, specs, columns, is_retyped }: FooterFacts) {
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
-            self.units.push(Unit { file: index, group, first_row, source_rows: rows, rows });
+            self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows });
             first_row += rows;
         }
         if index == 0 {
@@ -184,9 +193,13 @@ impl FooterSummary {
 }
 
 /// Opens all files, calls `visit` with each in order, and returns an evenly spaced sample within the memory limit.
-async fn read_sample(stores: &Stores, files: &[PinnedFile], visit: SchemaVisitor<'_>) -> Result<Vec<ParquetFile>, DataError> {
+async fn read_sample(
+    stores: &StoreRegistry,
+    files: &[PinnedFile],
+    visit: SchemaVisitor<'_>,
+) -> Result<Vec<ParquetFile>, DataError> {
     let opens = futures::stream::iter((0..files.len()).map(|index| ParquetFile::open(stores, &files[index])));
-    let mut opened = opens.buffered(PARALLEL);
+    let mut opened = opens.buffered(MAX_CONCURRENT_OPENS);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
     while let Some(file) = opened.try_next().await? {
         visit(&files[index], &file)?;

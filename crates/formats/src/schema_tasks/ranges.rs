@@ -12,15 +12,15 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, future};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{PinnedFile, PinnedObject, READ_CHUNK_BYTES};
+use sheaf_storage::stores::StoreRegistry;
 
 use super::{InputError, SchemaTask, TaskRunner};
-use crate::error::DataError;
-use crate::pin::{PIECE, PinnedFile, PinnedObject};
-use crate::stores::Stores;
 
 /// The number of ranges of a file, unless they would be shorter than one read or longer than [`MAX_RANGE_PIECES`].
 const RANGES_PER_FILE: u64 = 64;
-/// The longest range, in reads of [`PIECE`] bytes.
+/// The longest range, in reads of [`READ_CHUNK_BYTES`] bytes.
 const MAX_RANGE_PIECES: u64 = 32;
 /// The bytes before an offset that are searched first for the start of a record.
 const SHORT_WINDOW: u64 = 64 << 10;
@@ -36,7 +36,7 @@ pub(crate) trait FilePass: Clone + Serialize + DeserializeOwned + Send + Sync + 
     type Summary: Serialize + DeserializeOwned + Send + 'static;
 
     /// Reads a whole file.
-    async fn read_file(&self, stores: &Stores, file: &PinnedFile) -> Result<Self::Summary, DataError>;
+    async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<Self::Summary, DataError>;
 
     /// Returns whether reading the file in ranges is worth trying.
     fn can_split(&self, file: &PinnedFile) -> bool;
@@ -44,7 +44,7 @@ pub(crate) trait FilePass: Clone + Serialize + DeserializeOwned + Send + Sync + 
     /// Reads the records that end within a range. Returns `None` if they cannot be read without the rest of the file.
     async fn read_range(
         &self,
-        stores: &Stores,
+        stores: &StoreRegistry,
         file: &PinnedFile,
         range: Range<u64>,
     ) -> Result<Option<RangeSummary<Self::Summary>>, DataError>;
@@ -82,7 +82,7 @@ impl<P: FilePass> SchemaTask for FileTask<P> {
         &self.file.location
     }
 
-    async fn run(&self, stores: &Stores) -> Result<Self::Output, DataError> {
+    async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         self.pass.read_file(stores, &self.file).await
     }
 }
@@ -104,7 +104,7 @@ impl<P: FilePass> SchemaTask for RangeTask<P> {
         &self.file.location
     }
 
-    async fn run(&self, stores: &Stores) -> Result<Self::Output, DataError> {
+    async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         // An error may come from a wrong guess. If it is real, the task that reads the whole file reports it.
         let read = InputError::capture(self.pass.read_range(stores, &self.file, self.range.clone()).await)?;
         Ok(read.ok().flatten())
@@ -116,7 +116,7 @@ type RangeOutputs<S> = BoxStream<'static, Result<Option<RangeSummary<S>>, DataEr
 impl TaskRunner {
     /// Returns whether a file is large enough to be read in ranges, and there are workers to read them.
     pub(crate) fn would_split(&self, file: &PinnedFile) -> bool {
-        self.is_distributed() && file.size > PIECE && file.packing.is_none()
+        self.is_distributed() && file.size > READ_CHUNK_BYTES && file.packing.is_none()
     }
 
     /// Makes a pass over files and returns their summaries in order.
@@ -167,9 +167,9 @@ async fn merge_ranges<P: FilePass>(
     Ok(merged.map(|merged| merged.summary).filter(|summary| pass.is_exact(summary)))
 }
 
-/// Splits a file at multiples of [`PIECE`], which is where the reads of a sequential pass end too.
+/// Splits a file at multiples of [`READ_CHUNK_BYTES`], which is where the reads of a sequential pass end too.
 fn split(size: u64) -> Vec<Range<u64>> {
-    let length = (size / RANGES_PER_FILE / PIECE).clamp(1, MAX_RANGE_PIECES) * PIECE;
+    let length = (size / RANGES_PER_FILE / READ_CHUNK_BYTES).clamp(1, MAX_RANGE_PIECES) * READ_CHUNK_BYTES;
     (0..size.div_ceil(length)).map(|index| index * length..size.min((index + 1) * length)).collect()
 }
 
@@ -183,7 +183,7 @@ pub(crate) async fn read_tail(
     if offset == 0 {
         return Ok(Some(Bytes::new()));
     }
-    for length in [SHORT_WINDOW, PIECE] {
+    for length in [SHORT_WINDOW, READ_CHUNK_BYTES] {
         let window = object.read(offset.saturating_sub(length)..offset).await?;
         if let Some(start) = find_start(&window) {
             return Ok(Some(window.slice(start..)));

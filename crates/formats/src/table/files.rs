@@ -4,18 +4,18 @@ mod unsupported;
 
 use std::collections::BTreeSet;
 
-use sheaf_job::reading::Rules;
-use sheaf_job::{Format, JobError, Table};
+use sheaf_job::read_rules::ReadRules;
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{self, FolderListing, StoreRegistry};
 
 use super::listing::ListedObjects;
-use crate::error::DataError;
-use crate::stores::{self, FolderListing, Stores};
 use unsupported::find_unsupported;
 
 /// The files of a table.
-pub struct Listed {
+pub struct TableFiles {
     /// The format of the files.
-    pub format: Format,
+    pub format: TableFormat,
     /// The canonical location of the file, or of the directory that contains the files.
     pub root: String,
     /// The canonical location of each file and its path relative to the root, in byte order of that path.
@@ -23,32 +23,36 @@ pub struct Listed {
     /// The metadata that an object store listed with the files.
     pub objects: ListedObjects,
     /// A warning about other files in the directory that are ignored, or about a glob that bypasses a table's log.
-    pub left_out: Option<String>,
+    pub warning: Option<String>,
 }
 
 /// Checks that a table's path is allowed, without opening the table.
 ///
 /// # Errors
 /// The path is outside the allowed locations.
-pub async fn is_allowed(stores: &Stores, table: &Table) -> Result<(), DataError> {
-    resolve(stores, table, &format!("tables.{}", table.name)).await.map(drop)
+pub async fn check_path_allowed(stores: &StoreRegistry, table: &TableSpec) -> Result<(), DataError> {
+    resolve_table_path(stores, table, &format!("tables.{}", table.name)).await.map(drop)
 }
 
 /// Splits a table's path into its base and its glob pattern, and also returns the canonical location of the base.
-async fn resolve<'t>(stores: &Stores, table: &'t Table, at: &str) -> Result<(&'t str, Option<&'t str>, String), DataError> {
+async fn resolve_table_path<'t>(
+    stores: &StoreRegistry,
+    table: &'t TableSpec,
+    job_path: &str,
+) -> Result<(&'t str, Option<&'t str>, String), DataError> {
     if table.path.split('/').any(|segment| segment == "..") {
-        return Err(refused(DataError::denied(&table.path, "`..` is not allowed"), at));
+        return Err(denied_to_job_error(DataError::denied(&table.path, "`..` is not allowed"), job_path));
     }
     let (base, pattern) = split_at_glob(stores, &table.path).await;
-    let (_, root) = stores.resolve(base).map_err(|e| refused(e, at))?;
-    Ok((base, pattern, stores::locate(base, &root)))
+    let (_, root) = stores.resolve(base).map_err(|e| denied_to_job_error(e, job_path))?;
+    Ok((base, pattern, stores::canonical_location(base, &root)))
 }
 
 /// Converts a denied location to a job error at `job_path`. Other errors are unchanged.
-fn refused(error: DataError, at: &str) -> DataError {
+fn denied_to_job_error(error: DataError, job_path: &str) -> DataError {
     match error {
         DataError::Denied { location, reason, remedy } => {
-            let error = JobError::at(at, format!("{location}: {reason}"));
+            let error = JobError::at(job_path, format!("{location}: {reason}"));
             DataError::Job(match remedy {
                 Some(remedy) => error.hint(remedy),
                 None => error,
@@ -59,14 +63,14 @@ fn refused(error: DataError, at: &str) -> DataError {
 }
 
 /// Lists the files of a table whose path is a file, a directory or a glob.
-pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, DataError> {
-    let refused = |e: DataError| refused(e, at);
-    let (base, pattern, root) = resolve(stores, table, at).await?;
+pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_path: &str) -> Result<TableFiles, DataError> {
+    let refused = |e: DataError| denied_to_job_error(e, job_path);
+    let (base, pattern, root) = resolve_table_path(stores, table, job_path).await?;
     let matcher = match pattern {
         None => None,
-        Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(at, format!("invalid glob pattern `{p}`: {e}")))?),
+        Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(job_path, format!("invalid glob pattern `{p}`: {e}")))?),
     };
-    let FolderListing { files: listed, leaving, objects } = match stores.list_with_leaving(&root).await {
+    let FolderListing { files: listed, escaping_links, objects } = match stores.list_table_files(&root).await {
         // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
         Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
             FolderListing::default()
@@ -76,127 +80,141 @@ pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, Da
     // The path is a single file.
     if listed.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(refused)?.is_some() {
         let name = given_name(base, &root);
-        let format = format_of(&[&name], table, at)?;
-        return Ok(Listed { format, files: vec![(root.clone(), name)], root, objects, left_out: None });
+        let format = detect_format(&[&name], table, job_path)?;
+        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, objects, warning: None });
     }
-    let lake = lake(stores, &listed, &root).await;
+    let lake = detect_lakehouse_format(stores, &listed, &root).await;
     if matcher.is_none()
         && let Some(lake) = lake
     {
-        let Lake::Delta = lake else {
-            let error = JobError::at(at, format!("{} is an Apache {lake:?} table, which is not supported yet", table.path));
+        let LakehouseFormat::Delta = lake else {
+            let error = JobError::at(job_path, format!("{} is an Apache {lake:?} table, which is not supported yet", table.path));
             return Err(error
-                .hint("only its metadata records which files are current; export the table as plain Parquet files and use their directory")
+                .hint(
+                    "only its metadata records which files are current; export the table as plain Parquet files and use \
+                     their directory",
+                )
                 .into());
         };
-        return Ok(Listed { format: Format::Delta, root, files: Vec::new(), objects, left_out: None });
+        return Ok(TableFiles { format: TableFormat::Delta, root, files: Vec::new(), objects, warning: None });
     }
-    if table.format == Some(Format::Delta) {
-        return Err(JobError::at(at, format!("{} is not a Delta table: it has no `_delta_log` directory", table.path)).into());
+    if table.format == Some(TableFormat::Delta) {
+        return Err(
+            JobError::at(job_path, format!("{} is not a Delta table: it has no `_delta_log` directory", table.path)).into()
+        );
     }
-    let below = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
-    let asked = |path: &str| wanted(path, matcher.as_ref(), table.format, table.rules);
+    let relative_path = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
+    let is_selected = |path: &str| is_table_file(path, matcher.as_ref(), table.format, table.rules);
     // A symlink to a location that is not allowed is an error only if the table could include it.
-    let matters = |(link, is_folder): &&(String, bool)| {
-        below(link).is_some_and(|path| if *is_folder { may_hold(&path, pattern) } else { asked(&path) })
+    let is_relevant = |(link, is_folder): &&(String, bool)| {
+        relative_path(link).is_some_and(|path| if *is_folder { may_contain_matches(&path, pattern) } else { is_selected(&path) })
     };
-    if let Some((link, _)) = leaving.iter().find(matters) {
+    if let Some((link, _)) = escaping_links.iter().find(is_relevant) {
         return Err(refused(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
     }
     let (files, mut others): (Vec<_>, Vec<_>) =
-        listed.into_iter().filter_map(|l| below(&l).map(|p| (l, p))).partition(|(_, path)| asked(path));
+        listed.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
     // If a directory has Parquet or CSV files, ignore files of other formats, which are often metadata such as
     // `schema.json`.
-    let is_usual = |path: &str| matches!(ending(path, table.rules), Some(Format::Parquet | Format::Csv));
-    let any_usual = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_usual(path));
-    let (mut files, beside): (Vec<_>, Vec<_>) = files.into_iter().partition(|(_, path)| !any_usual || is_usual(path));
-    others.extend(beside);
+    let is_parquet_or_csv =
+        |path: &str| matches!(format_from_extension(path, table.rules), Some(TableFormat::Parquet | TableFormat::Csv));
+    let has_parquet_or_csv = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_parquet_or_csv(path));
+    let (mut files, ignored): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|(_, path)| !has_parquet_or_csv || is_parquet_or_csv(path));
+    others.extend(ignored);
     files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
     if files.is_empty() {
         let visible = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
-        if let Some(error) = find_unsupported(visible, at).filter(|_| matcher.is_none()) {
+        if let Some(error) = find_unsupported(visible, job_path).filter(|_| matcher.is_none()) {
             return Err(error.into());
         }
-        let hint = "the path of a table must be a .parquet, .csv, .json, .arrow or .avro file, a directory of such files, or a glob";
-        return Err(JobError::at(at, format!("no data files found at {}", table.path)).hint(hint).into());
+        let hint =
+            "the path of a table must be a .parquet, .csv, .json, .arrow or .avro file, a directory of such files, or a glob";
+        return Err(JobError::at(job_path, format!("no data files found at {}", table.path)).hint(hint).into());
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
-    let format = format_of(&names, table, at)?;
+    let format = detect_format(&names, table, job_path)?;
     let others: Vec<&str> = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
-    let left_out = (matcher.is_none() && !others.is_empty()).then(|| left_out(&others)).or_else(|| lake.map(past_log));
-    Ok(Listed { format, root, files, objects, left_out })
+    let left_out = (matcher.is_none() && !others.is_empty())
+        .then(|| ignored_files_warning(&others))
+        .or_else(|| lake.map(bypassed_log_warning));
+    Ok(TableFiles { format, root, files, objects, warning: left_out })
 }
 
 /// Table formats whose directories also hold files that are no longer part of the table.
 #[derive(Debug, Clone, Copy)]
-enum Lake {
+enum LakehouseFormat {
     Delta,
     Iceberg,
     Hudi,
 }
 
 /// Detects the table format of a directory from its metadata files.
-async fn lake(stores: &Stores, files: &[String], root: &str) -> Option<Lake> {
-    let below = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
-    let has = |fits: fn(&str) -> bool| files.iter().filter_map(below).any(|path| fits(&path));
+async fn detect_lakehouse_format(stores: &StoreRegistry, files: &[String], root: &str) -> Option<LakehouseFormat> {
+    let relative_path = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
+    let has = |fits: fn(&str) -> bool| files.iter().filter_map(relative_path).any(|path| fits(&path));
     // Some stores do not list names that begin with a dot, so Hudi's file is requested directly.
     let hudi = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
     if has(|path| path.starts_with("_delta_log/")) {
-        Some(Lake::Delta)
+        Some(LakehouseFormat::Delta)
     } else if has(|path| path.starts_with("metadata/") && path.ends_with(".metadata.json")) {
-        Some(Lake::Iceberg)
+        Some(LakehouseFormat::Iceberg)
     } else if stores.size(&hudi).await.is_ok_and(|size| size.is_some()) {
-        Some(Lake::Hudi)
+        Some(LakehouseFormat::Hudi)
     } else {
         None
     }
 }
 
 /// Returns the warning for a glob that reads the files of a lakehouse table directly.
-fn past_log(lake: Lake) -> String {
+fn bypassed_log_warning(lake: LakehouseFormat) -> String {
     let remedy = match lake {
-        Lake::Delta => "use the table's directory as the path instead",
-        Lake::Iceberg | Lake::Hudi => "export the table as plain Parquet files",
+        LakehouseFormat::Delta => "use the table's directory as the path instead",
+        LakehouseFormat::Iceberg | LakehouseFormat::Hudi => "export the table as plain Parquet files",
     };
-    format!("the glob reads the files of this {lake:?} table without its log, so deleted and overwritten rows are included; {remedy}")
+    format!(
+        "the glob reads the files of this {lake:?} table without its log, so deleted and overwritten rows are included; \
+         {remedy}"
+    )
 }
 
 /// Returns whether a path has a hidden segment, which begins with `.` or `_`. As in Spark, a directory `_name=value` is
 /// a partition and is not hidden.
-fn is_hidden(path: &str, rules: Rules) -> bool {
-    path.rsplit('/').enumerate().any(|(above, name)| {
-        let is_partition = above > 0 && name.contains('=') && rules.finds_out();
+fn is_hidden(path: &str, rules: ReadRules) -> bool {
+    path.rsplit('/').enumerate().any(|(depth, name)| {
+        let is_partition = depth > 0 && name.contains('=') && rules.detects_options();
         name.starts_with('.') || (name.starts_with('_') && !is_partition)
     })
 }
 
 /// The maximum number of files that a warning lists.
-const NAMED: usize = 5;
+const MAX_LISTED_FILES: usize = 5;
 
-fn left_out(others: &[&str]) -> String {
-    let named = others[..others.len().min(NAMED)].join(", ");
-    let more = others.len().saturating_sub(NAMED);
+fn ignored_files_warning(others: &[&str]) -> String {
+    let named = others[..others.len().min(MAX_LISTED_FILES)].join(", ");
+    let more = others.len().saturating_sub(MAX_LISTED_FILES);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!(
-        "ignored files whose extension does not match the table's format: {named}{more}; set the table's `format` or use a glob to include them"
+        "ignored files whose extension does not match the table's format: {named}{more}; set the table's `format` or use \
+         a glob to include them"
     )
 }
 
 /// Returns whether the file at this path, relative to the root, belongs to the table.
-fn wanted(path: &str, matcher: Option<&glob::Pattern>, format: Option<Format>, rules: Rules) -> bool {
+fn is_table_file(path: &str, matcher: Option<&glob::Pattern>, format: Option<TableFormat>, rules: ReadRules) -> bool {
     let options = glob::MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
-    let asked = match (matcher, ending(path, rules)) {
+    let is_selected = match (matcher, format_from_extension(path, rules)) {
         (Some(matcher), _) => matcher.matches_with(path, options),
-        (None, Some(_)) if rules.finds_out() && is_about(path) => false,
-        (None, Some(own)) => format.is_none_or(|format| format == own),
+        (None, Some(_)) if rules.detects_options() && is_documentation(path) => false,
+        (None, Some(file_format)) => format.is_none_or(|format| format == file_format),
         // Hive and other tools write part files without an extension.
-        (None, None) => format.is_some() && rules.finds_out() && !file_name(path).contains('.'),
+        (None, None) => format.is_some() && rules.detects_options() && !file_name(path).contains('.'),
     };
-    asked && !is_hidden(path, rules)
+    is_selected && !is_hidden(path, rules)
 }
 
 /// Returns whether a file is documentation, such as `README.txt` or `LICENSE.txt`.
-fn is_about(path: &str) -> bool {
+fn is_documentation(path: &str) -> bool {
     let name = file_name(path).to_ascii_lowercase();
     ["readme", "license", "licence", "copying", "notice", "changelog"]
         .iter()
@@ -208,12 +226,12 @@ fn file_name(path: &str) -> &str {
 }
 
 /// Returns whether files under this directory can match the pattern. Without a pattern, they always can.
-fn may_hold(folder: &str, pattern: Option<&str>) -> bool {
+fn may_contain_matches(folder: &str, pattern: Option<&str>) -> bool {
     let mut folders = folder.split('/');
-    for wild in pattern.unwrap_or("**").split('/') {
-        match (wild, folders.next()) {
+    for segment in pattern.unwrap_or("**").split('/') {
+        match (segment, folders.next()) {
             ("**", _) | (_, None) => return true,
-            (wild, Some(name)) if glob::Pattern::new(wild).is_ok_and(|p| !p.matches(name)) => return false,
+            (segment, Some(name)) if glob::Pattern::new(segment).is_ok_and(|p| !p.matches(name)) => return false,
             _ => {}
         }
     }
@@ -234,7 +252,7 @@ fn given_name(base: &str, root: &str) -> String {
 
 /// Splits a path before the first segment that has a wildcard and is not the literal name of an existing file or
 /// directory.
-async fn split_at_glob<'a>(stores: &Stores, path: &'a str) -> (&'a str, Option<&'a str>) {
+async fn split_at_glob<'a>(stores: &StoreRegistry, path: &'a str) -> (&'a str, Option<&'a str>) {
     let mut from = 0;
     loop {
         let (base, pattern) = split_glob(path, from);
@@ -250,9 +268,10 @@ async fn split_at_glob<'a>(stores: &Stores, path: &'a str) -> (&'a str, Option<&
 
 /// Returns whether a file or a non-empty directory exists. An error counts as absent, so the path is then treated as a
 /// glob.
-async fn exists(stores: &Stores, location: &str) -> bool {
+async fn exists(stores: &StoreRegistry, location: &str) -> bool {
     let is_file = stores.size(location).await.is_ok_and(|size| size.is_some());
-    is_file || stores.list_with_leaving(location).await.is_ok_and(|found| !found.files.is_empty() || !found.leaving.is_empty())
+    is_file
+        || stores.list_table_files(location).await.is_ok_and(|found| !found.files.is_empty() || !found.escaping_links.is_empty())
 }
 
 /// Splits a path before the first segment that has a wildcard at or after byte `from`.
@@ -267,28 +286,28 @@ fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
 }
 
 /// Returns the format that a file's extension indicates. The parsing rules of version 0.1 recognize fewer extensions.
-fn ending(path: &str, rules: Rules) -> Option<Format> {
+fn format_from_extension(path: &str, rules: ReadRules) -> Option<TableFormat> {
     let name = file_name(path);
     let known =
         ["parquet", "pq", "csv", "tsv", "txt"].iter().any(|ending| name.to_ascii_lowercase().ends_with(&format!(".{ending}")));
-    Format::of_file(name).filter(|_| rules.finds_out() || known)
+    TableFormat::from_file_name(name).filter(|_| rules.detects_options() || known)
 }
 
-fn format_of(names: &[&str], table: &Table, at: &str) -> Result<Format, JobError> {
+fn detect_format(names: &[&str], table: &TableSpec, job_path: &str) -> Result<TableFormat, JobError> {
     if let Some(format) = table.format {
         return Ok(format);
     }
-    if let Some(error) = find_unsupported(names.iter().copied(), at) {
+    if let Some(error) = find_unsupported(names.iter().copied(), job_path) {
         return Err(error);
     }
-    let found: BTreeSet<_> = names.iter().map(|name| ending(name, table.rules)).collect();
+    let found: BTreeSet<_> = names.iter().map(|name| format_from_extension(name, table.rules)).collect();
     let message = match found.into_iter().collect::<Vec<_>>()[..] {
         [Some(format)] => return Ok(format),
         [None] => "cannot infer the format from the file extension",
         _ => "the path matches files of several formats",
     };
-    let words: Vec<String> = Format::all().map(|format| format!("`{}`", format.name())).collect();
-    Err(JobError::at(at, message).hint(format!("set `format:` to one of {}", words.join(", "))))
+    let choices: Vec<String> = TableFormat::all().map(|format| format!("`{}`", format.name())).collect();
+    Err(JobError::at(job_path, message).hint(format!("set `format:` to one of {}", choices.join(", "))))
 }
 
 #[cfg(test)]
@@ -296,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn globs_split_at_the_last_plain_folder() {
+    fn globs_split_at_the_last_literal_directory() {
         assert_eq!(split_glob("/data/a/", 0), ("/data/a/", None));
         assert_eq!(split_glob("/data/2026-*/x.parquet", 0), ("/data", Some("2026-*/x.parquet")));
         assert_eq!(split_glob("/*.csv", 0), ("/", Some("*.csv")));
@@ -305,12 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn folders_that_a_glob_cannot_reach_do_not_matter() {
+    fn directories_outside_a_glob_cannot_match() {
         let cases =
             [("a", None, true), ("a", Some("*.csv"), false), ("a", Some("*/*.csv"), true), ("a/b", Some("*/*.csv"), false)];
         for (folder, pattern, expected) in cases {
-            assert_eq!(may_hold(folder, pattern), expected, "{folder} {pattern:?}");
+            assert_eq!(may_contain_matches(folder, pattern), expected, "{folder} {pattern:?}");
         }
-        assert!(may_hold("a/b/c", Some("a/**/*.csv")) && !may_hold("b/c", Some("a/**/*.csv")));
+        assert!(may_contain_matches("a/b/c", Some("a/**/*.csv")) && !may_contain_matches("b/c", Some("a/**/*.csv")));
     }
 }

@@ -8,16 +8,19 @@ use std::collections::HashMap;
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
-
-use crate::error::DataError;
-use crate::pin::{PARALLEL, PinnedFile};
-use crate::stores::Stores;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
+use sheaf_storage::stores::StoreRegistry;
 
 /// The metadata of listed objects, by canonical location.
 pub type ListedObjects = HashMap<String, ObjectMeta>;
 
 /// Pins files, each given as a location and a path below the table's root.
-pub async fn pin(stores: &Stores, files: Vec<(String, String)>, listed: &ListedObjects) -> Result<Vec<PinnedFile>, DataError> {
+pub async fn pin_files(
+    stores: &StoreRegistry,
+    files: Vec<(String, String)>,
+    listed: &ListedObjects,
+) -> Result<Vec<PinnedFile>, DataError> {
     let from_listing: Vec<Option<PinnedFile>> =
         files.iter().map(|(location, path)| pin_from_listing(location, path, listed.get(location)?)).collect();
     let known: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
@@ -33,12 +36,12 @@ pub async fn pin(stores: &Stores, files: Vec<(String, String)>, listed: &ListedO
     Ok(from_listing.into_iter().filter_map(|pinned| pinned.or_else(|| requested.next())).collect())
 }
 
-async fn pin_by_request(stores: &Stores, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
+async fn pin_by_request(stores: &StoreRegistry, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
     let pins = futures::stream::iter(files.into_iter().map(|(location, path)| {
         let stores = stores.clone();
         async move { PinnedFile::pin(&stores, &location, path).await }
     }));
-    pins.buffered(PARALLEL).try_collect().await
+    pins.buffered(MAX_CONCURRENT_OPENS).try_collect().await
 }
 
 /// Converts a listing's entry to the form of HTTP headers. Returns `None` if it has no ETag.

@@ -7,48 +7,50 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::{DataFusionError, ScalarValue};
-use sheaf_job::{JobError, Table};
+use sheaf_job::{JobError, TableSpec};
 
-use crate::hive_paths::folders;
+use crate::hive_paths::parse_partition_segments;
 use crate::types::{self, ColumnSpec};
 
 /// The partition columns of a table, and their values for each file.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Partitions {
+pub struct TablePartitions {
     /// The columns, starting with that of the outermost directory.
     pub columns: Vec<ColumnSpec>,
     /// For each file, one value per column.
     pub values: Vec<Vec<ScalarValue>>,
 }
 
-impl Partitions {
+impl TablePartitions {
     /// Parses the values of the given columns from paths relative to the table's root. As in pyarrow, a value is null
     /// if the path has no directory for the column.
-    pub fn of<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
+    pub fn from_paths<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
         let mut out = Self { columns, values: Vec::new() };
         let fields = out.fields();
-        for own in paths.filter(|_| !fields.is_empty()).map(folders) {
-            out.values.push(fields.iter().map(|field| value(text_of(&own, field.name()), field.data_type())).collect());
+        for segments in paths.filter(|_| !fields.is_empty()).map(parse_partition_segments) {
+            out.values.push(
+                fields.iter().map(|field| parse_value(partition_value(&segments, field.name()), field.data_type())).collect(),
+            );
         }
         out
     }
 
     /// Returns the values as a batch with one row per file.
-    pub fn batch(&self) -> Result<RecordBatch, DataFusionError> {
-        let column = |at: usize| ScalarValue::iter_to_array(self.values.iter().map(|values| values[at].clone()));
+    pub fn to_record_batch(&self) -> Result<RecordBatch, DataFusionError> {
+        let column = |index: usize| ScalarValue::iter_to_array(self.values.iter().map(|values| values[index].clone()));
         let columns = (0..self.columns.len()).map(column).collect::<Result<Vec<_>, _>>()?;
         Ok(RecordBatch::try_new(Arc::new(Schema::new(self.fields())), columns)?)
     }
 
     /// Builds the partitions from a string for each column and file, as a Delta log records them. `None` is null.
-    pub fn stated(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
+    pub fn from_strings(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
         let mut out = Self { columns: Vec::new(), values: Vec::new() };
         for (column, texts) in columns {
             let kind = types::parse(&column.kind).unwrap_or(DataType::Utf8);
             out.values.resize(texts.len(), Vec::new());
             for (values, text) in out.values.iter_mut().zip(texts) {
                 // The Delta protocol treats an empty string as null.
-                values.push(value(text.as_deref().filter(|text| !text.is_empty()), &kind));
+                values.push(parse_value(text.as_deref().filter(|text| !text.is_empty()), &kind));
             }
             out.columns.push(column);
         }
@@ -56,7 +58,7 @@ impl Partitions {
     }
 
     /// Returns the values of each file as the strings that [`TablePartitions::from_strings`] parses.
-    pub(crate) fn texts(&self) -> Vec<Vec<Option<String>>> {
+    pub(crate) fn to_strings(&self) -> Vec<Vec<Option<String>>> {
         let text = |value: &ScalarValue| match value.cast_to(&DataType::Utf8) {
             Ok(ScalarValue::Utf8(text)) => text,
             _ => None,
@@ -83,28 +85,36 @@ type Warnings = BTreeMap<String, String>;
 ///
 /// A column has the type that the job declares. Otherwise it has the type from the model's training if all values can
 /// be parsed as that, or else the type that is inferred from its values.
-pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
-    let told: Vec<_> = paths.iter().copied().map(folders).collect();
+pub fn infer_partition_columns(
+    paths: &[&str],
+    table: &TableSpec,
+    job_path: &str,
+) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
+    let segments_by_file: Vec<_> = paths.iter().copied().map(parse_partition_segments).collect();
     let (mut columns, mut warnings) = (Vec::<ColumnSpec>::new(), Warnings::new());
-    for &(name, _) in told.iter().flatten() {
+    for &(name, _) in segments_by_file.iter().flatten() {
         if columns.iter().any(|column| column.name == name) {
             continue;
         }
-        let texts: Vec<Option<&str>> = told.iter().map(|own| text_of(own, name)).collect();
-        let wanted = crate::text::wanted(table, at)?;
-        let (declared, known) = (wanted.declared.get(name).cloned(), wanted.known.get(name).cloned());
+        let texts: Vec<Option<&str>> = segments_by_file.iter().map(|segments| partition_value(segments, name)).collect();
+        let hints = crate::text::schema_hints(table, job_path)?;
+        let (declared, known) = (hints.declared.get(name).cloned(), hints.training_types.get(name).cloned());
         if let Some(to) = &declared
-            && let Some(text) = misfit(&texts, to)
+            && let Some(text) = first_unparsable(&texts, to)
         {
             let message = format!("the value of the partition directory `{name}={text}` cannot be parsed as {}", types::name(to));
-            return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare the column as utf8, or rename the directory"));
+            return Err(JobError::at(format!("{job_path}.schema.{name}"), message)
+                .hint("declare the column as utf8, or rename the directory"));
         }
-        let given = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none()));
+        let given = declared.or_else(|| known.filter(|to| first_unparsable(&texts, to).is_none()));
         let (to, mut warning) = given.map_or_else(|| infer_type(name, &texts), |to| (to, None));
         columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
-        let lacking = told.iter().filter(|own| own.iter().all(|(other, _)| *other != name)).count();
-        if lacking > 0 {
-            let nulls = format!("{lacking} of {} files are not in a partition directory `{name}=…`; the column is null in their rows", paths.len());
+        let missing = segments_by_file.iter().filter(|segments| segments.iter().all(|(other, _)| *other != name)).count();
+        if missing > 0 {
+            let nulls = format!(
+                "{missing} of {} files are not in a partition directory `{name}=…`; the column is null in their rows",
+                paths.len()
+            );
             warning = Some(warning.map_or_else(|| nulls.clone(), |first| format!("{nulls}; {first}")));
         }
         warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
@@ -114,21 +124,21 @@ pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpe
 
 /// Returns the table definition for opening the files. Declared types of partition columns become hints, because the
 /// files need not contain those columns.
-pub fn of_files(table: &Table, in_paths: &[ColumnSpec]) -> Table {
+pub fn without_partition_declarations(table: &TableSpec, partition_columns: &[ColumnSpec]) -> TableSpec {
     let mut table = table.clone();
-    for column in in_paths {
+    for column in partition_columns {
         table.types.extend(table.schema.remove_entry(&column.name));
     }
     table
 }
 
 /// Returns the first string that cannot be parsed as the given type.
-fn misfit<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
+fn first_unparsable<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
     texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(to).is_err())
 }
 
 /// Returns the value of the outermost partition directory for a column.
-fn text_of<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
+fn partition_value<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
     folders.iter().find(|(own, _)| *own == name)?.1.as_deref()
 }
 
@@ -137,7 +147,7 @@ fn text_of<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f 
 fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) {
     /// Months, days and days of the year are padded to fewer digits than this; postal codes and account numbers have more.
     const CODE_DIGITS: usize = 4;
-    let inferred = kind(texts);
+    let inferred = narrowest_type(texts);
     if inferred != DataType::Int64 {
         return (inferred, None);
     }
@@ -164,7 +174,7 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
 
 /// Returns `Int64` or `Date32` if all values parse as that, and otherwise `Utf8`. As in Spark, `month=01` is an
 /// integer.
-fn kind(texts: &[Option<&str>]) -> DataType {
+fn narrowest_type(texts: &[Option<&str>]) -> DataType {
     let all = |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
     if all(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
         DataType::Int64
@@ -175,7 +185,7 @@ fn kind(texts: &[Option<&str>]) -> DataType {
     }
 }
 
-fn value(text: Option<&str>, kind: &DataType) -> ScalarValue {
+fn parse_value(text: Option<&str>, kind: &DataType) -> ScalarValue {
     let text = ScalarValue::Utf8(text.map(str::to_owned));
     // The type was chosen so that every value can be parsed.
     text.cast_to(kind).unwrap_or(text)
@@ -186,17 +196,17 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn found(paths: &[&str], held: &[&str]) -> Partitions {
-        let (mut all, _) = columns(paths, &Table::default(), "t").unwrap();
-        all.retain(|column| !held.contains(&column.name.as_str()));
-        Partitions::of(paths.iter().copied(), all)
+    fn parse_partitions(paths: &[&str], file_columns: &[&str]) -> TablePartitions {
+        let (mut all, _) = infer_partition_columns(paths, &TableSpec::default(), "t").unwrap();
+        all.retain(|column| !file_columns.contains(&column.name.as_str()));
+        TablePartitions::from_paths(paths.iter().copied(), all)
     }
 
     #[test]
-    fn folders_are_typed_columns() {
+    fn partition_directories_become_typed_columns() {
         let paths =
             ["y=2025/m=01/c=S%C3%BCd/d=2026-01-31/a.parquet", "y=2026/m=12/c=__HIVE_DEFAULT_PARTITION__/d=2026-02-01/a.parquet"];
-        let found = found(&paths, &["d"]);
+        let found = parse_partitions(&paths, &["d"]);
         let kinds: Vec<(&str, &str)> = found.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
         assert_eq!(kinds, [("y", "int64"), ("m", "int64"), ("c", "utf8")]);
         let first = [ScalarValue::Int64(Some(2025)), ScalarValue::Int64(Some(1)), ScalarValue::Utf8(Some("Süd".into()))];
@@ -205,23 +215,26 @@ mod tests {
     }
 
     #[test]
-    fn a_file_above_the_folders_has_no_value() {
-        let found = found(&["old.csv", "y=1/b.csv", "y=1/z=a/c.csv"], &[]);
-        let texts = found.texts();
+    fn file_outside_partition_directories_gets_nulls() {
+        let found = parse_partitions(&["old.csv", "y=1/b.csv", "y=1/z=a/c.csv"], &[]);
+        let texts = found.to_strings();
         assert_eq!(texts, [[None, None], [Some("1".into()), None], [Some("1".into()), Some("a".into())]]);
     }
 
     #[test]
-    fn folders_that_disagree_are_united_by_name() {
+    fn inconsistent_partition_directories_are_merged_by_name() {
         let text = |text: &str| Some(text.to_owned());
-        assert_eq!(found(&["y=1/a", "z=2/a"], &[]).texts(), [[text("1"), None], [None, text("2")]]);
-        assert_eq!(found(&["y=1/z=2/a", "z=3/y=4/a"], &[]).texts(), [[text("1"), text("2")], [text("4"), text("3")]]);
+        assert_eq!(parse_partitions(&["y=1/a", "z=2/a"], &[]).to_strings(), [[text("1"), None], [None, text("2")]]);
+        assert_eq!(
+            parse_partitions(&["y=1/z=2/a", "z=3/y=4/a"], &[]).to_strings(),
+            [[text("1"), text("2")], [text("4"), text("3")]]
+        );
     }
 
     #[test]
-    fn other_folders_are_none() {
+    fn ordinary_directories_are_not_partitions() {
         for paths in [&["x/a.parquet"][..], &[], &["=1/a", "=2/a"]] {
-            assert!(found(paths, &[]).is_empty(), "{paths:?}");
+            assert!(parse_partitions(paths, &[]).is_empty(), "{paths:?}");
         }
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::parquet_file::FooterSummary;
-use crate::text::Scan;
+use crate::text::InferredCsvTable;
 
 /// The metadata that was collected when a table's files were opened. DataFusion statistics are derived from it on
 /// demand, because that is expensive for thousands of files and columns.
 #[derive(Debug, Clone)]
-pub enum Facts {
+pub enum TableFileStats {
     /// The summary of the footers of all files.
     Parquet(Arc<FooterSummary>),
     /// There are no column statistics, because the format has none or the files have different columns.
@@ -27,17 +27,17 @@ pub enum Facts {
     },
 }
 
-impl Facts {
+impl TableFileStats {
     /// Returns the statistics from a pass over all CSV files of a table.
-    pub(crate) fn of_text(scan: &Scan) -> Self {
+    pub(crate) fn from_csv(scan: &InferredCsvTable) -> Self {
         let rows = scan.rows.iter().fold(0u64, |rows, more| rows.saturating_add(*more));
         // A file that is decompressed, transcoded or rewritten cannot be read from a byte offset.
-        let packed = scan.files.iter().any(|file| file.packing.is_some());
-        Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !packed }
+        let is_decoded = scan.files.iter().any(|file| file.packing.is_some());
+        Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !is_decoded }
     }
 
     /// Returns the number of nulls in each column, where it is known for all files.
-    pub fn nulls(&self, columns: usize) -> Vec<Option<u64>> {
+    pub fn null_counts(&self, columns: usize) -> Vec<Option<u64>> {
         match self {
             Self::Parquet(footers) => (0..columns).map(|i| footers.columns.get(i)?.nulls).collect(),
             Self::Rows { .. } => vec![None; columns],

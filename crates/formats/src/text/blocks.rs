@@ -13,26 +13,26 @@ use futures::stream::{self, BoxStream};
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::mpsc::Receiver;
 
-use super::{BOM, Guess, decoder, packing, value};
-use crate::error::DataError;
-use crate::pin::PinnedFile;
+use super::{BOM, TypeInference, decode, field_decoder, value};
 use crate::schema_tasks::read_tail;
-use crate::stores::Stores;
 
 /// The minimum size of a block in bytes, except for the last one.
-const BLOCK: usize = 2 << 20;
+const MIN_BLOCK_BYTES: usize = 2 << 20;
 
 /// The number of bytes without a record boundary after which the file is left to the sequential reader.
-const LONGEST: usize = 16 << 20;
+const MAX_BYTES_WITHOUT_BOUNDARY: usize = 16 << 20;
 
 /// A mergeable summary of CSV records: counts, and the type inference state of each column.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Common {
+pub(super) struct CsvRecordSummary {
     pub(super) rows: u64,
     /// The type inference state of each column.
-    pub(super) guesses: Vec<Guess>,
+    pub(super) guesses: Vec<TypeInference>,
     pub(super) nulls: Vec<u64>,
     /// Whether any value contains a line break.
     pub(super) multiline: bool,
@@ -41,7 +41,7 @@ pub(super) struct Common {
 }
 
 /// Counts the rows of a batch in which every field is empty.
-pub(super) fn empty_rows(batch: &RecordBatch) -> u64 {
+pub(super) fn count_empty_rows(batch: &RecordBatch) -> u64 {
     let columns = batch.columns();
     if columns.iter().any(|column| column.null_count() == 0) {
         return 0;
@@ -49,19 +49,19 @@ pub(super) fn empty_rows(batch: &RecordBatch) -> u64 {
     (0..batch.num_rows()).filter(|row| columns.iter().all(|column| column.is_null(*row))).count() as u64
 }
 
-impl Common {
-    pub(super) fn of_nothing(columns: usize) -> Self {
-        Self { rows: 0, guesses: vec![Guess::default(); columns], nulls: vec![0; columns], multiline: false, empty: 0 }
+impl CsvRecordSummary {
+    pub(super) fn with_columns(columns: usize) -> Self {
+        Self { rows: 0, guesses: vec![TypeInference::default(); columns], nulls: vec![0; columns], multiline: false, empty: 0 }
     }
 
-    fn see(&mut self, batch: Option<RecordBatch>, options: &CsvOptions) {
+    fn add_batch(&mut self, batch: Option<RecordBatch>, options: &CsvOptions) {
         let Some(batch) = batch else { return };
         self.rows += batch.num_rows() as u64;
-        self.empty += empty_rows(&batch);
-        for ((guess, nulls), column) in self.guesses.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
+        self.empty += count_empty_rows(&batch);
+        for ((inference, nulls), column) in self.guesses.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
             self.multiline |= column.as_string::<i32>().values().contains(&b'\n');
-            let column = value::nulls(column, &options.null);
-            guess.see_all(column.as_string(), options);
+            let column = value::apply_null_markers(column, &options.null);
+            inference.observe_batch(column.as_string(), options);
             *nulls += column.null_count() as u64;
         }
     }
@@ -71,49 +71,51 @@ impl Common {
         self.rows += next.rows;
         self.multiline |= next.multiline;
         self.empty += next.empty;
-        self.guesses.iter_mut().zip(next.guesses).for_each(|(guess, next)| guess.merge(next));
+        self.guesses.iter_mut().zip(next.guesses).for_each(|(inference, next)| inference.merge(next));
         self.nulls.iter_mut().zip(next.nulls).for_each(|(nulls, next)| *nulls += next);
     }
 }
 
 /// Summarizes all records of a file. Returns `None` if the quoting is irregular or a record is invalid; the caller then
 /// reads the file sequentially, which reports the position of an error.
-pub(super) async fn survey(
-    stores: &Stores,
+pub(super) async fn summarize_file(
+    stores: &StoreRegistry,
     file: &PinnedFile,
     options: &CsvOptions,
     names: &[String],
     threads: usize,
-) -> Result<Option<Common>, DataError> {
-    let text = packing::text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
+) -> Result<Option<CsvRecordSummary>, DataError> {
+    let text = decode::decoded_text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
     let span = TextSpan { text, is_first: true, is_last: true };
-    Ok(read_blocks(span, file, options, names, threads).await?.map(|(common, _)| common))
+    Ok(read_blocks(span, file, options, names, threads).await?.map(|(summary, _)| summary))
 }
 
 /// Reads the records that end within a range of a plain file, and returns their byte range and their summary. The range
 /// must begin and end where the reads of [`summarize_file`] do, so that both decode the same blocks.
-pub(super) async fn survey_range(
-    stores: &Stores,
+pub(super) async fn summarize_range(
+    stores: &StoreRegistry,
     file: &PinnedFile,
     options: &CsvOptions,
     names: &[String],
     range: Range<u64>,
-) -> Result<Option<(Range<u64>, Common)>, DataError> {
+) -> Result<Option<(Range<u64>, CsvRecordSummary)>, DataError> {
     let object = file.open(stores)?;
     let find_start = |window: &[u8]| guess_record_start(window, options);
     let Some(tail) = read_tail(&object, range.start, &find_start).await? else { return Ok(None) };
     let start = range.start - tail.len() as u64;
-    let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.pieces(range.clone())).boxed();
+    let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.stream_range(range.clone())).boxed();
     let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
     let read = read_blocks(span, file, options, names, 1).await?;
-    Ok(read.map(|(common, unread)| (start..range.end - unread as u64, common)))
+    Ok(read.map(|(summary, unread)| (start..range.end - unread as u64, summary)))
 }
 
 /// Guesses the position after the last complete record in a window from the middle of a file. The window's first line break
 /// either ends a record or is within a quoted field. The wrong assumption usually leads to a misplaced quote.
 fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
     let from = memchr::memchr(b'\n', window)? + 1;
-    let find_end = |inside: bool| Quotes { inside, ..Quotes::new(options) }.last_end(&window[from..]).ok().flatten();
+    let find_end = |inside: bool| {
+        QuoteTracker { in_quotes: inside, ..QuoteTracker::new(options) }.last_record_end(&window[from..]).ok().flatten()
+    };
     find_end(false).or_else(|| find_end(true)).map(|end| from + end + 1)
 }
 
@@ -131,75 +133,74 @@ async fn read_blocks(
     options: &CsvOptions,
     names: &[String],
     threads: usize,
-) -> Result<Option<(Common, usize)>, DataError> {
-    let mut pieces = ahead(text, threads, is_first);
-    let mut quotes = Quotes::new(options);
-    let mut common = Common::of_nothing(names.len());
+) -> Result<Option<(CsvRecordSummary, usize)>, DataError> {
+    let mut chunks = prefetch_chunks(text, threads, is_first);
+    let mut quotes = QuoteTracker::new(options);
+    let mut summary = CsvRecordSummary::with_columns(names.len());
     // The chunks that are not part of a block yet, and their total size.
     let (mut rest, mut size) = (Vec::new(), 0);
-    let (mut blocks, mut begun, mut ended) = (Vec::new(), !is_first, false);
-    let runaway = |text: String| {
-        let message = format!(
-            "unterminated quoted field starting with `{text}`; it would include the rows that follow"
-        );
-        let remedy = "add the closing quote or, if quotes are ordinary characters in this file, set `quote: \"\\u0001\"` under `csv`";
+    let (mut blocks, mut is_past_header, mut ended) = (Vec::new(), !is_first, false);
+    let unterminated_quote = |text: String| {
+        let message = format!("unterminated quoted field starting with `{text}`; it would include the rows that follow");
+        let remedy =
+            "add the closing quote or, if quotes are ordinary characters in this file, set `quote: \"\\u0001\"` under `csv`";
         DataError::input(&file.location, format!("{message}; {remedy}"))
     };
     while !ended {
-        match pieces.recv().await.transpose()? {
+        match chunks.recv().await.transpose()? {
             None if !is_last => ended = true,
             None => {
                 (ended, size) = (true, 0);
-                if let Some(text) = quotes.left_open().filter(|_| options.lenient) {
-                    return Err(runaway(text));
+                if let Some(text) = quotes.unterminated_field().filter(|_| options.lenient) {
+                    return Err(unterminated_quote(text));
                 }
                 blocks.push(std::mem::take(&mut rest));
             }
-            Some(piece) => match quotes.last_end(&piece) {
-                Err(Odd::Runaway(text)) if options.lenient => return Err(runaway(text)),
+            Some(chunk) => match quotes.last_record_end(&chunk) {
+                Err(IrregularQuote::Unterminated(text)) if options.lenient => return Err(unterminated_quote(text)),
                 Err(_) => return Ok(None),
-                Ok(Some(end)) if size + end >= BLOCK => {
-                    let next = piece.slice(end + 1..);
-                    rest.push(piece.slice(..=end));
+                Ok(Some(end)) if size + end >= MIN_BLOCK_BYTES => {
+                    let next = chunk.slice(end + 1..);
+                    rest.push(chunk.slice(..=end));
                     size = next.len();
                     blocks.push(std::mem::replace(&mut rest, vec![next]));
                 }
-                Ok(None) if size > LONGEST => return Ok(None),
+                Ok(None) if size > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
                 Ok(_) => {
-                    size += piece.len();
-                    rest.push(piece);
+                    size += chunk.len();
+                    rest.push(chunk);
                 }
             },
         }
         if !ended && blocks.len() < threads {
             continue;
         }
-        let read = |(at, block): (usize, &Vec<Bytes>)| records(block, options, names, !begun && at == 0);
+        let read = |(at, block): (usize, &Vec<Bytes>)| summarize_block(block, options, names, !is_past_header && at == 0);
         let Ok(found) = blocks.par_iter().enumerate().map(read).collect::<Result<Vec<_>, _>>() else { return Ok(None) };
-        found.into_iter().for_each(|found| common.merge(found));
-        begun = true;
+        found.into_iter().for_each(|found| summary.merge(found));
+        is_past_header = true;
         blocks.clear();
     }
-    Ok(Some((common, size)))
+    Ok(Some((summary, size)))
 }
 
 /// Prefetches up to `count` chunks in a background task, and strips a leading byte order mark.
-fn ahead(
-    mut pieces: BoxStream<'static, Result<Bytes, DataError>>,
+fn prefetch_chunks(
+    mut chunks: BoxStream<'static, Result<Bytes, DataError>>,
     count: usize,
     mut is_first: bool,
 ) -> Receiver<Result<Bytes, DataError>> {
     let (send, receive) = tokio::sync::mpsc::channel(count);
     tokio::spawn(async move {
-        while let Some(mut piece) = pieces.next().await {
-            if let Ok(piece) = &mut piece
+        while let Some(mut chunk) = chunks.next().await {
+            if let Ok(chunk) = &mut chunk
                 && std::mem::take(&mut is_first)
-                && piece.starts_with(BOM)
+                && chunk.starts_with(BOM)
             {
-                *piece = piece.slice(BOM.len()..);
+                *chunk = chunk.slice(BOM.len()..);
             }
             // The receiver is dropped if the pass ends early.
-            if send.send(piece).await.is_err() {
+            if send.send(chunk).await.is_err() {
                 break;
             }
         }
@@ -208,135 +209,142 @@ fn ahead(
 }
 
 /// Tracks the quoting state across chunks, to find the line breaks that end records.
-struct Quotes {
+struct QuoteTracker {
     quote: u8,
     delimiter: u8,
     /// The escape character, or a backslash if none is set. A quote that follows it counts as irregular.
     escape: u8,
-    inside: bool,
+    in_quotes: bool,
     /// Whether the previous chunk ended with a quote inside a quoted field. The next byte determines whether the field
     /// ends.
-    open: bool,
-    before: u8,
+    has_pending_quote: bool,
+    previous_byte: u8,
     /// The offset at which the current quoted field began, if that was in the current chunk.
-    began: Option<usize>,
+    field_start: Option<usize>,
     /// The first bytes of the current quoted field, if it began in an earlier chunk.
-    text: Vec<u8>,
-    runs: bool,
+    field_prefix: Vec<u8>,
+    spans_lines: bool,
 }
 
 /// A quote that neither begins nor ends a field.
-enum Odd {
-    Quote,
+enum IrregularQuote {
+    Misplaced,
     /// The field already spans several lines, so its closing quote is probably missing. Holds the start of the field.
-    Runaway(String),
+    Unterminated(String),
 }
 
 /// The maximum number of bytes of a field that an error message shows.
-const SHOWN: usize = 40;
+const MAX_EXCERPT_BYTES: usize = 40;
 
-impl Quotes {
+impl QuoteTracker {
     fn new(options: &CsvOptions) -> Self {
-        let byte = |given: Option<char>, usual: u8| given.map_or(usual, |given| given as u8);
+        let byte = |given: Option<char>, default: u8| given.map_or(default, |given| given as u8);
         let (quote, delimiter) = (byte(options.quote, b'"'), byte(options.delimiter, b','));
         Self {
             quote,
             delimiter,
             escape: byte(options.escape, b'\\'),
-            inside: false,
-            open: false,
-            before: b'\n',
-            began: None,
-            text: Vec::new(),
-            runs: false,
+            in_quotes: false,
+            has_pending_quote: false,
+            previous_byte: b'\n',
+            field_start: None,
+            field_prefix: Vec::new(),
+            spans_lines: false,
         }
     }
 
-    fn is_edge(&self, byte: u8) -> bool {
+    fn is_field_boundary(&self, byte: u8) -> bool {
         byte == self.delimiter || matches!(byte, b'\n' | b'\r')
     }
 
     /// Returns the start of the current quoted field if the field spans several lines.
-    fn runaway(&self, piece: &[u8], to: usize) -> Option<String> {
-        let from = self.began.unwrap_or(0);
-        let text = if self.began.is_some() { &piece[from..to] } else { &self.text[..] };
-        let runs = self.runs || memchr::memchr(b'\n', &piece[from..to]).is_some();
+    fn multiline_field_excerpt(&self, chunk: &[u8], to: usize) -> Option<String> {
+        let from = self.field_start.unwrap_or(0);
+        let text = if self.field_start.is_some() { &chunk[from..to] } else { &self.field_prefix[..] };
+        let spans_lines = self.spans_lines || memchr::memchr(b'\n', &chunk[from..to]).is_some();
         let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap_or_default();
-        runs.then(|| String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned())
+        spans_lines.then(|| String::from_utf8_lossy(&line[..line.len().min(MAX_EXCERPT_BYTES)]).into_owned())
     }
 
     /// Returns the start of a multiline quoted field that is still open at the end of the file.
-    fn left_open(&self) -> Option<String> {
-        if self.inside && !self.open { self.runaway(&[], 0) } else { None }
+    fn unterminated_field(&self) -> Option<String> {
+        if self.in_quotes && !self.has_pending_quote { self.multiline_field_excerpt(&[], 0) } else { None }
     }
 
     /// Classifies a quote in the middle of a quoted field, which is followed by the byte `next`.
-    fn odd(&self, piece: &[u8], at: usize, next: u8) -> Odd {
+    fn classify_irregular_quote(&self, chunk: &[u8], at: usize, next: u8) -> IrregularQuote {
         let blank = next == b' ' || next == b'\t';
-        self.runaway(piece, at).filter(|_| !blank).map_or(Odd::Quote, Odd::Runaway)
+        self.multiline_field_excerpt(chunk, at).filter(|_| !blank).map_or(IrregularQuote::Misplaced, IrregularQuote::Unterminated)
     }
 
     /// Scans the next chunk, and returns the offset of its last line break that ends a record.
-    fn last_end(&mut self, piece: &[u8]) -> Result<Option<usize>, Odd> {
-        let (mut at, mut end) = (0, None);
+    fn last_record_end(&mut self, chunk: &[u8]) -> Result<Option<usize>, IrregularQuote> {
+        let (mut position, mut end) = (0, None);
         // Resolve a quote at the end of the previous chunk: it was either doubled or the end of its field.
-        if let (true, Some(&first)) = (self.open, piece.first()) {
-            self.open = false;
+        if let (true, Some(&first)) = (self.has_pending_quote, chunk.first()) {
+            self.has_pending_quote = false;
             match first == self.quote {
-                true => at = 1,
-                false if self.is_edge(first) => self.inside = false,
-                false => return Err(self.odd(piece, 0, first)),
+                true => position = 1,
+                false if self.is_field_boundary(first) => self.in_quotes = false,
+                false => return Err(self.classify_irregular_quote(chunk, 0, first)),
             }
         }
         loop {
-            let next = memchr::memchr(self.quote, &piece[at..]).map(|next| at + next);
-            if !self.inside {
-                let plain = &piece[at..next.unwrap_or(piece.len())];
-                end = memchr::memrchr(b'\n', plain).map(|found| at + found).or(end);
+            let next = memchr::memchr(self.quote, &chunk[position..]).map(|next| position + next);
+            if !self.in_quotes {
+                let plain = &chunk[position..next.unwrap_or(chunk.len())];
+                end = memchr::memrchr(b'\n', plain).map(|found| position + found).or(end);
             }
             let Some(next) = next else { break };
-            let before = next.checked_sub(1).map_or(self.before, |before| piece[before]);
-            at = next + 1;
-            match (self.inside, piece.get(at)) {
-                (false, _) if self.is_edge(before) => (self.inside, self.began, self.runs) = (true, Some(at), false),
-                (false, _) => return Err(Odd::Quote),
-                (true, _) if before == self.escape => return Err(Odd::Quote),
-                (true, None) => self.open = true,
-                (true, Some(&next)) if next == self.quote => at += 1,
-                (true, Some(&next)) if self.is_edge(next) => (self.inside, self.began) = (false, None),
-                (true, Some(&other)) => return Err(self.odd(piece, next, other)),
+            let before = next.checked_sub(1).map_or(self.previous_byte, |before| chunk[before]);
+            position = next + 1;
+            match (self.in_quotes, chunk.get(position)) {
+                (false, _) if self.is_field_boundary(before) => {
+                    (self.in_quotes, self.field_start, self.spans_lines) = (true, Some(position), false)
+                }
+                (false, _) => return Err(IrregularQuote::Misplaced),
+                (true, _) if before == self.escape => return Err(IrregularQuote::Misplaced),
+                (true, None) => self.has_pending_quote = true,
+                (true, Some(&next)) if next == self.quote => position += 1,
+                (true, Some(&next)) if self.is_field_boundary(next) => (self.in_quotes, self.field_start) = (false, None),
+                (true, Some(&other)) => return Err(self.classify_irregular_quote(chunk, next, other)),
             }
         }
         // Save the start of a field that continues in the next chunk, for error messages.
-        if self.inside {
-            let from = self.began.take();
-            self.runs |= memchr::memchr(b'\n', &piece[from.unwrap_or(0)..]).is_some();
+        if self.in_quotes {
+            let from = self.field_start.take();
+            self.spans_lines |= memchr::memchr(b'\n', &chunk[from.unwrap_or(0)..]).is_some();
             if let Some(from) = from {
-                self.text = piece[from..piece.len().min(from + SHOWN)].to_vec();
+                self.field_prefix = chunk[from..chunk.len().min(from + MAX_EXCERPT_BYTES)].to_vec();
             }
         }
-        self.before = piece.last().copied().unwrap_or(self.before);
+        self.previous_byte = chunk.last().copied().unwrap_or(self.previous_byte);
         Ok(end)
     }
 }
 
 /// Decodes and summarizes a block. The first block of a file may begin with a header.
-fn records(block: &[Bytes], options: &CsvOptions, names: &[String], is_first: bool) -> Result<Common, ArrowError> {
-    let mut decoder = decoder(names, options, is_first && options.header);
-    let mut common = Common::of_nothing(names.len());
-    for piece in block {
-        let mut text = &piece[..];
+fn summarize_block(
+    block: &[Bytes],
+    options: &CsvOptions,
+    names: &[String],
+    is_first: bool,
+) -> Result<CsvRecordSummary, ArrowError> {
+    let mut decoder = field_decoder(names, options, is_first && options.header);
+    let mut summary = CsvRecordSummary::with_columns(names.len());
+    for chunk in block {
+        let mut text = &chunk[..];
         while !text.is_empty() {
             text = &text[decoder.decode(text)?..];
             if decoder.capacity() == 0 {
-                common.see(decoder.flush()?, options);
+                summary.add_batch(decoder.flush()?, options);
             }
         }
     }
     // An empty buffer ends the last record, which may have no line break.
     decoder.decode(&[])?;
-    common.see(decoder.flush()?, options);
-    Ok(common)
+    summary.add_batch(decoder.flush()?, options);
+    Ok(summary)
 }
 
 #[cfg(test)]
@@ -344,16 +352,16 @@ fn records(block: &[Bytes], options: &CsvOptions, names: &[String], is_first: bo
 mod tests {
     use super::*;
 
-    fn last_end(text: &str, cut: usize) -> Option<Option<usize>> {
-        let mut quotes = Quotes::new(&CsvOptions::default());
+    fn last_record_end_with_split(text: &str, cut: usize) -> Option<Option<usize>> {
+        let mut quotes = QuoteTracker::new(&CsvOptions::default());
         let (first, second) = text.as_bytes().split_at(cut);
-        let first = quotes.last_end(first).ok()?;
-        let second = quotes.last_end(second).ok()?.map(|end| cut + end);
+        let first = quotes.last_record_end(first).ok()?;
+        let second = quotes.last_record_end(second).ok()?.map(|end| cut + end);
         Some(second.or(first))
     }
 
     #[test]
-    fn ends_of_records_are_found_wherever_text_is_cut() {
+    fn record_ends_do_not_depend_on_chunk_boundaries() {
         for (text, expected) in [
             ("a,b\n1,2\n3", Some(Some(7))),
             ("\"a\",\"b\"\n\"x\ny\",\"\"\n\"z\n", Some(Some(16))),
@@ -367,31 +375,32 @@ mod tests {
             ("\"a\"b\n", None),
         ] {
             for cut in 0..=text.len() {
-                assert_eq!(last_end(text, cut), expected, "{text:?} cut at {cut}");
+                assert_eq!(last_record_end_with_split(text, cut), expected, "{text:?} cut at {cut}");
             }
         }
     }
 
     /// Every way of splitting the text into blocks gives the same summary as one block.
     #[test]
-    fn blocks_are_the_whole() {
+    fn merged_blocks_match_a_single_block() {
         let text = "id,x,note\n1,1.5,\"a\nb\"\n\n2,,\n3,-2.25,c\r\n4,NA,\"d,\"\"e\"\"\"";
         let (options, names) =
             (CsvOptions { header: true, lenient: true, ..CsvOptions::default() }, ["id", "x", "note"].map(str::to_owned));
         let read = |pieces: &[&str], is_first| {
             let pieces: Vec<Bytes> = pieces.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
-            records(&pieces, &options, &names, is_first).unwrap()
+            summarize_block(&pieces, &options, &names, is_first).unwrap()
         };
         let whole = read(&[text], true);
         assert_eq!((whole.rows, &whole.nulls[..], whole.multiline, whole.empty), (4, &[0, 1, 1][..], true, 0));
         assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], true).empty, 2);
         for cut in 0..=text.len() {
-            let Some(Some(end)) = Quotes::new(&options).last_end(&text.as_bytes()[..cut]).ok() else { continue };
+            let Some(Some(end)) = QuoteTracker::new(&options).last_record_end(&text.as_bytes()[..cut]).ok() else { continue };
             let (first, rest) = text.split_at(end + 1);
             let mut parts = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], true);
             parts.merge(read(&[rest], false));
             assert_eq!((parts.rows, &parts.nulls, parts.multiline), (whole.rows, &whole.nulls, whole.multiline), "cut at {end}");
-            let types = |common: &Common| common.guesses.iter().map(|guess| guess.data_type(&options)).collect::<Vec<_>>();
+            let types =
+                |common: &CsvRecordSummary| common.guesses.iter().map(|guess| guess.data_type(&options)).collect::<Vec<_>>();
             assert_eq!(types(&parts), types(&whole));
         }
     }

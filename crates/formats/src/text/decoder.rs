@@ -23,7 +23,7 @@ pub(super) struct FieldDecoder {
 }
 
 /// Returns a decoder for these columns. `header` is true if the text begins with their names.
-pub(super) fn decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
+pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
     let field = |name: &String| Field::new(name, DataType::Utf8, true);
     let schema = Arc::new(Schema::new(names.iter().map(field).collect::<Vec<_>>()));
     let mut builder = ReaderBuilder::new(schema)

@@ -7,15 +7,15 @@ use arrow::csv::reader::Format;
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 
-use super::packing::HEAD;
-use super::{MAX_COLUMNS, layout, unreadable};
+use super::decode::HEAD_BYTES;
+use super::{MAX_COLUMNS, dialect, parse_error_message};
 
 /// The maximum number of renamed columns that get a warning of their own.
 const MAX_RENAME_WARNINGS: usize = 10;
 
 /// The header of a file.
 #[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct Names {
+pub(super) struct ParsedHeader {
     pub(super) names: Vec<String>,
     pub(super) warnings: Vec<String>,
     /// Whether any name contains a line break.
@@ -23,7 +23,7 @@ pub(super) struct Names {
 }
 
 /// Reads the header from the first bytes of a file, of which there are at most [`HEAD_BYTES`].
-pub(super) fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> {
+pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHeader, String> {
     let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
     check_width(head, options, delimiter)?;
     let mut format = Format::default()
@@ -37,40 +37,43 @@ pub(super) fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> 
         format = format.with_comment(comment as u8);
     }
     let records = if options.header { 0 } else { 1 };
-    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| unreadable(&e))?;
+    let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| parse_error_message(&e))?;
     let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
     let given: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
     if given.is_empty() {
         return Err("the file is empty".to_owned());
     }
     let nameless = given.iter().filter(|name| name.is_empty()).count();
-    if nameless > 1 && 2 * nameless >= given.len() && !(options.lenient && layout::is_row(head, options, delimiter)) {
-        let first = given.iter().position(String::is_empty).map_or(1, |at| at + 1);
+    if nameless > 1
+        && 2 * nameless >= given.len()
+        && !(options.lenient && dialect::second_record_is_data(head, options, delimiter))
+    {
+        let first = given.iter().position(String::is_empty).map_or(1, |index| index + 1);
         return Err(format!(
             "column {first} has no name; if the header is further down, set `skip: LINES` under `csv`, or --skip LINES"
         ));
     }
     let mut warnings: Vec<String> =
-        (options.header && options.lenient).then(|| row_as_names(&given)).flatten().into_iter().collect();
+        (options.header && options.lenient).then(|| missing_header_warning(&given)).flatten().into_iter().collect();
     if let ([name], true) = (&given[..], options.lenient) {
-        warnings.extend(layout::alone(head, head.len() == HEAD, options, name));
+        warnings.extend(dialect::single_column_warning(head, head.len() == HEAD_BYTES, options, name));
     }
     let names = make_unique(&given, options.lenient)?;
     warnings.extend(describe_renames(&given, &names));
-    Ok(Names { names, warnings, multiline })
+    Ok(ParsedHeader { names, warnings, multiline })
 }
 
 /// Rejects a first record with too many fields, and a header that does not end within `head`.
 fn check_width(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<(), String> {
-    let mut reader = layout::reader(head, options, delimiter);
+    let mut reader = dialect::flexible_reader(head, options, delimiter);
     let mut record = csv::ByteRecord::new();
     reader.read_byte_record(&mut record).map_err(|error| format!("not readable as delimited text: {error}"))?;
     let remedy = "check the delimiter, the quotes and the line endings, or split the table";
     if record.len() > MAX_COLUMNS {
         return Err(format!("the first line has more than {MAX_COLUMNS} columns, which is the limit; {remedy}"));
     }
-    if options.header && reader.position().byte() >= HEAD as u64 {
-        return Err(format!("the header is longer than {} MiB, which is the limit; {remedy}", HEAD >> 20));
+    if options.header && reader.position().byte() >= HEAD_BYTES as u64 {
+        return Err(format!("the header is longer than {} MiB, which is the limit; {remedy}", HEAD_BYTES >> 20));
     }
     Ok(())
 }
@@ -124,10 +127,11 @@ fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
 }
 
 /// Returns a warning if a file seems to start with a data row, not a header: most names are numbers other than years.
-fn row_as_names(names: &[String]) -> Option<String> {
+fn missing_header_warning(names: &[String]) -> Option<String> {
     let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
     let numbers: Vec<&String> = names.iter().filter(is_number).collect();
     let fraction = numbers.iter().find(|name| name.contains(['.', '-']))?;
-    let told = format!("the first line was read as the header, but it contains the number `{fraction}`");
-    (2 * numbers.len() > names.len()).then(|| format!("{told}; if it is a data row, set `header: false` under `csv`, or --no-header"))
+    let warning = format!("the first line was read as the header, but it contains the number `{fraction}`");
+    (2 * numbers.len() > names.len())
+        .then(|| format!("{warning}; if it is a data row, set `header: false` under `csv`, or --no-header"))
 }

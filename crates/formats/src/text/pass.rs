@@ -8,13 +8,13 @@ use async_trait::async_trait;
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
 
-use super::blocks::{self, Common};
-use super::{Text, Typed, layout, value};
-use crate::error::DataError;
-use crate::pin::PinnedFile;
+use super::blocks::{self, CsvRecordSummary};
+use super::{CsvStringReader, CsvTypedReader, dialect, value};
 use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
-use crate::stores::Stores;
 use crate::types::{self, ColumnSpec};
 
 /// The maximum number of blocks of one file that a worker decodes at the same time. Its other tasks need memory and
@@ -38,7 +38,7 @@ pub(crate) struct CsvSummary {
     pub(super) header: CsvHeader,
     /// `None` if the file escapes quotes with backslashes and must be read again with that option. An error here is reported
     /// only if the header matches the table's.
-    pub(super) records: Result<Option<Common>, InputError>,
+    pub(super) records: Result<Option<CsvRecordSummary>, InputError>,
 }
 
 /// The column names and warnings from the start of a file.
@@ -53,10 +53,10 @@ pub(super) struct CsvHeader {
 }
 
 impl CsvHeader {
-    fn of(text: &Text) -> Self {
-        let compare = || layout::beside_folder(&text.pending, &text.options, &text.names, &text.file.path);
-        let folder_warning = text.options.lenient.then(compare).flatten();
-        Self { names: text.names.clone(), warnings: text.warnings.clone(), multiline: text.multiline, folder_warning }
+    fn from_reader(reader: &CsvStringReader) -> Self {
+        let compare = || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.file.path);
+        let folder_warning = reader.options.lenient.then(compare).flatten();
+        Self { names: reader.names.clone(), warnings: reader.warnings.clone(), multiline: reader.multiline, folder_warning }
     }
 }
 
@@ -73,29 +73,33 @@ impl CsvPass {
     }
 
     /// Reads the records in parallel blocks, or one after the other if the quoting is irregular or there is an error.
-    async fn read_records(&self, stores: &Stores, mut text: Text) -> Result<Option<Common>, DataError> {
+    async fn read_records(
+        &self,
+        stores: &StoreRegistry,
+        mut reader: CsvStringReader,
+    ) -> Result<Option<CsvRecordSummary>, DataError> {
         let options = &self.options;
-        if let Some(common) = blocks::survey(stores, &text.file, options, &text.names, self.parallel_blocks).await? {
-            return Ok(Some(common));
+        if let Some(summary) = blocks::summarize_file(stores, &reader.file, options, &reader.names, self.parallel_blocks).await? {
+            return Ok(Some(summary));
         }
-        let mut common = Common::of_nothing(text.names.len());
+        let mut summary = CsvRecordSummary::with_columns(reader.names.len());
         loop {
-            let read = text.next().await;
-            if text.escapes {
+            let read = reader.next().await;
+            if reader.has_escaped_quotes {
                 return Ok(None);
             }
             let Some(batch) = read? else { break };
-            common.rows += batch.num_rows() as u64;
-            common.empty += blocks::empty_rows(&batch);
-            let columns = (&mut common.guesses, &mut common.nulls, batch.columns()).into_par_iter();
-            columns.for_each(|(guess, nulls, column)| {
-                let column = value::nulls(column, &options.null);
-                guess.see_all(column.as_string(), options);
+            summary.rows += batch.num_rows() as u64;
+            summary.empty += blocks::count_empty_rows(&batch);
+            let columns = (&mut summary.guesses, &mut summary.nulls, batch.columns()).into_par_iter();
+            columns.for_each(|(inference, nulls, column)| {
+                let column = value::apply_null_markers(column, &options.null);
+                inference.observe_batch(column.as_string(), options);
                 *nulls += column.null_count() as u64;
             });
         }
-        common.multiline = text.multiline;
-        Ok(Some(common))
+        summary.multiline = reader.multiline;
+        Ok(Some(summary))
     }
 }
 
@@ -105,10 +109,10 @@ impl FilePass for CsvPass {
     const RANGE_KIND: &'static str = "csv_range";
     type Summary = CsvSummary;
 
-    async fn read_file(&self, stores: &Stores, file: &PinnedFile) -> Result<CsvSummary, DataError> {
-        let text = Text::open(stores, file, &self.options).await?;
-        let header = CsvHeader::of(&text);
-        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, text).await)? })
+    async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<CsvSummary, DataError> {
+        let reader = CsvStringReader::open(stores, file, &self.options).await?;
+        let header = CsvHeader::from_reader(&reader);
+        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, reader).await)? })
     }
 
     fn can_split(&self, _: &PinnedFile) -> bool {
@@ -117,17 +121,17 @@ impl FilePass for CsvPass {
 
     async fn read_range(
         &self,
-        stores: &Stores,
+        stores: &StoreRegistry,
         file: &PinnedFile,
         range: Range<u64>,
     ) -> Result<Option<RangeSummary<CsvSummary>>, DataError> {
         let header = match range.start {
-            0 => CsvHeader::of(&Text::open(stores, file, &self.options).await?),
+            0 => CsvHeader::from_reader(&CsvStringReader::open(stores, file, &self.options).await?),
             _ => CsvHeader::default(),
         };
         let names: Vec<String> = (0..self.columns).map(|column| column.to_string()).collect();
-        let read = blocks::survey_range(stores, file, &self.options, &names, range).await?;
-        Ok(read.map(|(bytes, common)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(common)) } }))
+        let read = blocks::summarize_range(stores, file, &self.options, &names, range).await?;
+        Ok(read.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(records)) } }))
     }
 
     fn merge(&self, mut summary: CsvSummary, next: CsvSummary) -> Option<CsvSummary> {
@@ -152,8 +156,8 @@ impl SchemaTask for WidthTask {
         &self.file.location
     }
 
-    async fn run(&self, stores: &Stores) -> Result<usize, DataError> {
-        Ok(Text::open(stores, &self.file, &self.options).await?.names.len())
+    async fn run(&self, stores: &StoreRegistry) -> Result<usize, DataError> {
+        Ok(CsvStringReader::open(stores, &self.file, &self.options).await?.names.len())
     }
 }
 
@@ -174,8 +178,8 @@ impl SchemaTask for TypeCheckTask {
         &self.file.location
     }
 
-    async fn run(&self, stores: &Stores) -> Result<(), DataError> {
-        let mut rows = Typed::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
+    async fn run(&self, stores: &StoreRegistry) -> Result<(), DataError> {
+        let mut rows = CsvTypedReader::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
         while rows.next().await?.is_some() {}
         Ok(())
     }

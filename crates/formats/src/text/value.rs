@@ -14,22 +14,22 @@ use sheaf_job::{CsvOptions, DateOrder};
 use crate::vectors;
 
 /// Common missing-value markers, in lower case.
-const MISSING: [&str; 16] =
+const MISSING_MARKERS: [&str; 16] =
     ["nan", "-nan", "na", "n/a", "#n/a", "#na", "<na>", "null", "(null)", "none", "nil", "missing", "\\n", "-", "?", "."];
 
 /// Trims a value and normalizes the digits and separators of a number. Returns `None` if it is empty or a missing-value
 /// marker.
-pub(super) fn meant(value: &str) -> Option<Cow<'_, str>> {
+pub(super) fn normalize_value(value: &str) -> Option<Cow<'_, str>> {
     let value = value.trim();
     // Fast path: no marker begins with a digit, and most values do.
-    let may_miss = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
-    let is_missing = may_miss && MISSING.iter().any(|word| word.eq_ignore_ascii_case(value));
-    (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { joined(value) } else { in_ascii(value) })
+    let may_be_marker = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
+    let is_missing = may_be_marker && MISSING_MARKERS.iter().any(|word| word.eq_ignore_ascii_case(value));
+    (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { remove_group_spaces(value) } else { to_ascii_number(value) })
 }
 
 /// Converts full-width digits and punctuation, the Unicode minus sign and special spaces to ASCII, if the result looks
 /// like a number or a date.
-fn in_ascii(value: &str) -> Cow<'_, str> {
+fn to_ascii_number(value: &str) -> Cow<'_, str> {
     let plain = |c: char| match c {
         '\u{ff0b}'..='\u{ff0f}' | '\u{ff10}'..='\u{ff19}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         '\u{2212}' => '-',
@@ -38,19 +38,19 @@ fn in_ascii(value: &str) -> Cow<'_, str> {
     };
     let text: String = value.chars().map(plain).collect();
     match text.is_ascii() && text.bytes().all(|b| b.is_ascii_digit() || b" .,-+/:".contains(&b)) {
-        true => Cow::Owned(joined(&text).into_owned()),
+        true => Cow::Owned(remove_group_spaces(&text).into_owned()),
         false => Cow::Borrowed(value),
     }
 }
 
 /// Removes spaces and apostrophes that separate thousands, so `1 483,64` becomes `1483,64`. A value without a fraction
 /// is unchanged, because it may be a code.
-fn joined(value: &str) -> Cow<'_, str> {
+fn remove_group_spaces(value: &str) -> Cow<'_, str> {
     if !value.contains([' ', '\'']) {
         return Cow::Borrowed(value);
     }
-    let Some((whole, fraction)) = value.rsplit_once([',', '.']) else { return Cow::Borrowed(value) };
-    let digits = whole.strip_prefix(['-', '+']).unwrap_or(whole);
+    let Some((integer_part, fraction)) = value.rsplit_once([',', '.']) else { return Cow::Borrowed(value) };
+    let digits = integer_part.strip_prefix(['-', '+']).unwrap_or(integer_part);
     let mut groups = digits.split([' ', '\'']);
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
     let first = groups.next().is_some_and(|first| (1..=3).contains(&first.len()) && is_digits(first));
@@ -59,7 +59,7 @@ fn joined(value: &str) -> Cow<'_, str> {
 }
 
 /// Strips a fraction of zeros, so `3.0` becomes `3`.
-pub(super) fn whole(value: &str) -> &str {
+pub(super) fn strip_zero_fraction(value: &str) -> &str {
     match value.split_once('.') {
         Some((digits, zeros)) if !zeros.is_empty() && zeros.bytes().all(|b| b == b'0') => digits,
         _ => value,
@@ -68,35 +68,37 @@ pub(super) fn whole(value: &str) -> &str {
 
 /// The result of matching a value against a pair of thousands and decimal separators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Signs {
+pub(super) struct SeparatorMatch {
     /// Whether the value is a valid number with these separators.
     pub(super) fits: bool,
     /// Whether it would be invalid with the two separators swapped.
-    pub(super) is_sure: bool,
+    pub(super) is_unambiguous: bool,
     /// Whether it also cannot be a comma-separated list of integers.
-    pub(super) is_single: bool,
+    pub(super) is_not_list: bool,
 }
 
 /// Matches a value against the thousands separator `group` and the decimal separator `point`.
-pub(super) fn signs(value: &str, group: char, point: char) -> Signs {
-    let no = Signs { fits: false, is_sure: false, is_single: false };
+pub(super) fn match_separators(value: &str, group: char, point: char) -> SeparatorMatch {
+    let mismatch = SeparatorMatch { fits: false, is_unambiguous: false, is_not_list: false };
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let (before, fraction) = match digits.split_once(point) {
-        Some((before, fraction)) => (before, Some(fraction)),
+    let (integer_part, fraction) = match digits.split_once(point) {
+        Some((integer_part, fraction)) => (integer_part, Some(fraction)),
         None => (digits, None),
     };
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let mut groups = before.split(group);
+    let mut groups = integer_part.split(group);
     let first = groups.next().unwrap_or_default();
-    let (mut count, mut whole) = (0, true);
+    let (mut count, mut groups_are_valid) = (0, true);
     for other in groups {
-        (count, whole) = (count + 1, whole && other.len() == 3 && is_digits(other));
+        (count, groups_are_valid) = (count + 1, groups_are_valid && other.len() == 3 && is_digits(other));
     }
     let first_fits = is_digits(first) && if count > 0 { (1..=3).contains(&first.len()) && first != "0" } else { true };
-    let fits =
-        whole && first_fits && fraction.is_none_or(is_digits) && (!first.is_empty() || fraction.is_some_and(|f| !f.is_empty()));
+    let fits = groups_are_valid
+        && first_fits
+        && fraction.is_none_or(is_digits)
+        && (!first.is_empty() || fraction.is_some_and(|f| !f.is_empty()));
     if !fits {
-        return no;
+        return mismatch;
     }
     // The comma in `1,200` may be either separator. `1,2`, `1,200,300` and `1.200,5` are unambiguous.
     let is_sure = count > 1
@@ -105,28 +107,28 @@ pub(super) fn signs(value: &str, group: char, point: char) -> Signs {
     // `1,200.5` is not a list, and `1,234,567` is unlikely to be one, because the first item of a list of three-digit
     // numbers would have three digits too.
     let is_single = count > 0 && (fraction.is_some() || (count > 1 && first.len() < 3));
-    Signs { fits, is_sure, is_single }
+    SeparatorMatch { fits, is_unambiguous: is_sure, is_not_list: is_single }
 }
 
 /// Rewrites a number with a decimal point and without thousands separators.
-fn number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
+fn normalize_number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
     let point = options.decimal.unwrap_or('.');
     let group = options.thousands.or_else(|| (point == ',').then_some('.'));
     if !value.contains(point) && group.is_none_or(|group| !value.contains(group)) {
         return Cow::Borrowed(value);
     }
     match group {
-        Some(group) if signs(value, group, point).fits => Cow::Owned(value.replace(group, "").replace(point, ".")),
+        Some(group) if match_separators(value, group, point).fits => Cow::Owned(value.replace(group, "").replace(point, ".")),
         _ => Cow::Borrowed(value),
     }
 }
 
 /// A parsed date with an optional time, and the orders of day and month in which it is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Moment<'a> {
+pub(super) struct DateCandidate<'a> {
     parts: [u32; 3],
     /// Whether it begins with the year.
-    pub(super) is_plain: bool,
+    pub(super) is_year_first: bool,
     /// Whether it can be read with the day first.
     pub(super) dmy: bool,
     /// Whether it can be read with the month first.
@@ -137,7 +139,7 @@ pub(super) struct Moment<'a> {
 
 /// Parses a date of three numbers with the same separator, of which the first or last is a four-digit year. A time may
 /// follow.
-pub(super) fn moment(value: &str) -> Option<Moment<'_>> {
+pub(super) fn parse_date(value: &str) -> Option<DateCandidate<'_>> {
     if !value.as_bytes().first()?.is_ascii_digit() || value.len() > 40 {
         return None;
     }
@@ -145,34 +147,34 @@ pub(super) fn moment(value: &str) -> Option<Moment<'_>> {
         Some(at) => (&value[..at], Some(value[at + 1..].trim_start())),
         None => (value, None),
     };
-    let sign = day.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
+    let separator = day.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
     let mut parts = [0; 3];
-    let (mut texts, mut widths) = (day.split(sign), [0; 3]);
+    let (mut texts, mut widths) = (day.split(separator), [0; 3]);
     for (part, width) in parts.iter_mut().zip(&mut widths) {
         let text = texts.next()?;
         *width = text.len();
         *part = text.parse().ok().filter(|_| (1..=4).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit()))?;
     }
-    if texts.next().is_some() || time.is_some_and(|time| clock(time).is_none()) {
+    if texts.next().is_some() || time.is_some_and(|time| normalize_time(time).is_none()) {
         return None;
     }
     let is = |year: u32, month: u32, day: u32| chrono::NaiveDate::from_ymd_opt(year as i32, month, day).is_some() && year > 0;
     let [a, b, c] = parts;
-    let (is_plain, dmy, mdy) = match widths {
+    let (is_year_first, dmy, mdy) = match widths {
         [4, 1..=2, 1..=2] => (is(a, b, c), is(a, b, c), is(a, b, c)),
         // Dates with dots are never written month-first.
-        [1..=2, 1..=2, 4] => (false, is(c, b, a), sign != '.' && is(c, a, b)),
+        [1..=2, 1..=2, 4] => (false, is(c, b, a), separator != '.' && is(c, a, b)),
         _ => return None,
     };
-    (dmy || mdy).then_some(Moment { parts, is_plain, dmy, mdy, time })
+    (dmy || mdy).then_some(DateCandidate { parts, is_year_first, dmy, mdy, time })
 }
 
-impl Moment<'_> {
+impl DateCandidate<'_> {
     /// Formats the value as ISO 8601. Returns `None` if it is ambiguous without an order, or invalid in the given one.
-    pub(super) fn iso(&self, order: Option<DateOrder>) -> Option<String> {
+    pub(super) fn to_iso(&self, order: Option<DateOrder>) -> Option<String> {
         let [a, b, c] = self.parts;
         let [year, month, day] = match order {
-            _ if self.is_plain => [a, b, c],
+            _ if self.is_year_first => [a, b, c],
             Some(DateOrder::Dmy) if self.dmy => [c, b, a],
             Some(DateOrder::Mdy) if self.mdy => [c, a, b],
             // Only one order gives a valid date.
@@ -180,16 +182,16 @@ impl Moment<'_> {
             None if self.mdy && !self.dmy => [c, a, b],
             _ => return None,
         };
-        let time = self.time.and_then(clock).map_or_else(String::new, |time| format!("T{time}"));
+        let time = self.time.and_then(normalize_time).map_or_else(String::new, |time| format!("T{time}"));
         Some(format!("{year:04}-{month:02}-{day:02}{time}"))
     }
 }
 
 /// Normalizes a time such as `9:30`, `09:30:15.5` or `9:30 PM` to `HH:MM:SS`, followed by its fraction and UTC offset
 /// if it has them.
-fn clock(time: &str) -> Option<String> {
+fn normalize_time(time: &str) -> Option<String> {
     let upper = time.to_ascii_uppercase();
-    let (rest, half) = match (upper.strip_suffix("AM"), upper.strip_suffix("PM")) {
+    let (rest, meridiem_hours) = match (upper.strip_suffix("AM"), upper.strip_suffix("PM")) {
         (Some(rest), _) => (rest.trim_end(), Some(0)),
         (_, Some(rest)) => (rest.trim_end(), Some(12)),
         _ => (upper.as_str(), None),
@@ -198,27 +200,27 @@ fn clock(time: &str) -> Option<String> {
     let (digits, offset) = (&rest[..end], rest[end..].trim());
     let mut parts = digits.splitn(3, ':');
     let number =
-        |text: Option<&str>, most: u32| text.filter(|t| (1..=2).contains(&t.len()))?.parse::<u32>().ok().filter(|n| *n <= most);
+        |text: Option<&str>, max: u32| text.filter(|t| (1..=2).contains(&t.len()))?.parse::<u32>().ok().filter(|n| *n <= max);
     let (hour, minute) = (number(parts.next(), 23)?, number(parts.next(), 59)?);
     let second = parts.next().unwrap_or("00");
-    let (whole, fraction) = second.split_once('.').unwrap_or((second, ""));
-    number(Some(whole), 59)
-        .filter(|_| whole.len() == 2 && fraction.len() <= 9 && fraction.bytes().all(|b| b.is_ascii_digit()))?;
-    let hour = match half {
+    let (seconds, fraction) = second.split_once('.').unwrap_or((second, ""));
+    number(Some(seconds), 59)
+        .filter(|_| seconds.len() == 2 && fraction.len() <= 9 && fraction.bytes().all(|b| b.is_ascii_digit()))?;
+    let hour = match meridiem_hours {
         None => hour,
-        Some(half) if (1..=12).contains(&hour) => hour % 12 + half,
+        Some(meridiem_hours) if (1..=12).contains(&hour) => hour % 12 + meridiem_hours,
         Some(_) => return None,
     };
     let offset = match offset {
         "" | "Z" | "UTC" | "GMT" => offset.get(..1).map_or("", |_| "Z").to_owned(),
-        _ => plain_offset(offset)?,
+        _ => normalize_offset(offset)?,
     };
     let point = if fraction.is_empty() { "" } else { "." };
-    Some(format!("{hour:02}:{minute:02}:{whole}{point}{fraction}{offset}"))
+    Some(format!("{hour:02}:{minute:02}:{seconds}{point}{fraction}{offset}"))
 }
 
 /// Normalizes a UTC offset such as `+02`, `+0200` or `+02:00` to `+02:00`.
-fn plain_offset(offset: &str) -> Option<String> {
+fn normalize_offset(offset: &str) -> Option<String> {
     let (sign, digits) = offset.split_at_checked(1).filter(|(sign, _)| matches!(*sign, "+" | "-"))?;
     let digits = digits.replace(':', "");
     let fits = matches!(digits.len(), 2 | 4) && digits.bytes().all(|b| b.is_ascii_digit());
@@ -226,18 +228,22 @@ fn plain_offset(offset: &str) -> Option<String> {
 }
 
 /// Rewrites a value in the form that Arrow's cast accepts for the type `to`. Returns `None` if the value is missing.
-fn plain<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
-    let value = if options.lenient { meant(value)? } else { Cow::Borrowed(value) };
+fn normalize_for_cast<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
+    let value = if options.lenient { normalize_value(value)? } else { Cow::Borrowed(value) };
     let new = match to {
-        kind if kind.is_integer() => match number(&value, options) {
-            Cow::Borrowed(number) => (number.len() != whole(number).len()).then(|| whole(number).to_owned()),
-            Cow::Owned(number) => Some(whole(&number).to_owned()),
+        kind if kind.is_integer() => match normalize_number(&value, options) {
+            Cow::Borrowed(number) => {
+                (number.len() != strip_zero_fraction(number).len()).then(|| strip_zero_fraction(number).to_owned())
+            }
+            Cow::Owned(number) => Some(strip_zero_fraction(&number).to_owned()),
         },
-        kind if kind.is_numeric() => match number(&value, options) {
+        kind if kind.is_numeric() => match normalize_number(&value, options) {
             Cow::Borrowed(_) => None,
             Cow::Owned(number) => Some(number),
         },
-        DataType::Date32 | DataType::Timestamp(_, _) if options.lenient => moment(&value).and_then(|m| m.iso(options.dates)),
+        DataType::Date32 | DataType::Timestamp(_, _) if options.lenient => {
+            parse_date(&value).and_then(|m| m.to_iso(options.dates))
+        }
         _ => None,
     };
     Some(new.map_or(value, Cow::Owned))
@@ -245,7 +251,7 @@ fn plain<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<
 
 /// A value that cannot be parsed as its column's type.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Misfit {
+pub(super) struct InvalidValue {
     /// The row index in the batch.
     pub(super) row: usize,
     /// The original string.
@@ -253,25 +259,29 @@ pub(super) struct Misfit {
 }
 
 /// Parses strings as values of the type `to`. Null markers become null.
-pub(super) fn read(texts: &ArrayRef, to: &DataType, options: &CsvOptions) -> Result<Result<ArrayRef, Misfit>, ArrowError> {
-    let texts = nulls(texts, &options.null);
+pub(super) fn parse_strings(
+    strings: &ArrayRef,
+    to: &DataType,
+    options: &CsvOptions,
+) -> Result<Result<ArrayRef, InvalidValue>, ArrowError> {
+    let strings = apply_null_markers(strings, &options.null);
     if *to == DataType::Utf8 {
-        return Ok(Ok(texts));
+        return Ok(Ok(strings));
     }
-    let numbers = to.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
+    let has_separators = to.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
     // Fast path: use Arrow's cast directly if it accepts every value and no value needs normalizing.
-    let typed = convert(&texts, to)?;
-    if !numbers && typed.null_count() == texts.null_count() && !(options.lenient && has_nan(&typed)) {
+    let typed = cast_or_null(&strings, to)?;
+    if !has_separators && typed.null_count() == strings.null_count() && !(options.lenient && has_nan(&typed)) {
         return Ok(Ok(typed));
     }
-    let plain: StringArray = texts.as_string::<i32>().iter().map(|value| plain(value?, to, options)).collect();
+    let plain: StringArray = strings.as_string::<i32>().iter().map(|value| normalize_for_cast(value?, to, options)).collect();
     let plain: ArrayRef = Arc::new(plain);
-    let typed = convert(&plain, to)?;
+    let typed = cast_or_null(&plain, to)?;
     if typed.null_count() == plain.null_count() {
         return Ok(Ok(typed));
     }
     let row = (0..plain.len()).find(|i| typed.is_null(*i) && plain.is_valid(*i)).unwrap_or_default();
-    Ok(Err(Misfit { row, value: texts.as_string::<i32>().value(row).to_owned() }))
+    Ok(Err(InvalidValue { row, value: strings.as_string::<i32>().value(row).to_owned() }))
 }
 
 /// Returns whether any float is NaN. In text, `NaN` marks a missing value and must become null.
@@ -284,25 +294,25 @@ fn has_nan(values: &ArrayRef) -> bool {
 }
 
 /// Replaces the strings that equal one of the null markers with nulls.
-pub(super) fn nulls(texts: &ArrayRef, null: &[String]) -> ArrayRef {
+pub(super) fn apply_null_markers(strings: &ArrayRef, null: &[String]) -> ArrayRef {
     if null.is_empty() {
-        return Arc::clone(texts);
+        return Arc::clone(strings);
     }
     let is_value = |value: &&str| !null.iter().any(|null| null == value);
-    Arc::new(texts.as_string::<i32>().iter().map(|value| value.filter(is_value)).collect::<StringArray>())
+    Arc::new(strings.as_string::<i32>().iter().map(|value| value.filter(is_value)).collect::<StringArray>())
 }
 
 /// Casts strings to a type. Values that cannot be parsed become null.
-fn convert(texts: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+fn cast_or_null(strings: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: true, ..Default::default() };
     match to {
         // A timestamp without an offset is UTC.
         DataType::Timestamp(unit, Some(_)) => {
-            let plain = cast_with_options(texts, &DataType::Timestamp(*unit, None), &options)?;
+            let plain = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
             cast_with_options(&plain, to, &options)
         }
-        DataType::List(_) => cast_with_options(&vectors::parsed(texts.as_string::<i32>()), to, &options),
-        _ => cast_with_options(texts, to, &options),
+        DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), to, &options),
+        _ => cast_with_options(strings, to, &options),
     }
 }
 
@@ -314,9 +324,9 @@ mod tests {
     use super::*;
     use crate::types;
 
-    fn shown(values: &[&str], kind: &str, options: &CsvOptions) -> Result<Vec<String>, Misfit> {
+    fn parse_and_format(values: &[&str], kind: &str, options: &CsvOptions) -> Result<Vec<String>, InvalidValue> {
         let texts: ArrayRef = Arc::new(StringArray::from(values.to_vec()));
-        let typed = read(&texts, &types::parse(kind).unwrap(), options).unwrap()?;
+        let typed = parse_strings(&texts, &types::parse(kind).unwrap(), options).unwrap()?;
         let format = FormatOptions::default().with_null("∅");
         let shown = ArrayFormatter::try_new(&typed, &format).unwrap();
         Ok((0..typed.len()).map(|i| shown.value(i).to_string()).collect())
@@ -327,41 +337,50 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_people_write_them() {
+    fn parses_locale_specific_numbers() {
         let german = CsvOptions { decimal: Some(','), ..lenient() };
         let english = CsvOptions { thousands: Some(','), ..lenient() };
-        assert_eq!(shown(&[" 1.5", "NA", "- ", "2"], "float64", &lenient()).unwrap(), ["1.5", "∅", "∅", "2.0"]);
-        assert_eq!(shown(&["1.200,5", "1.200", "0,5", "?"], "float64", &german).unwrap(), ["1200.5", "1200.0", "0.5", "∅"]);
+        assert_eq!(parse_and_format(&[" 1.5", "NA", "- ", "2"], "float64", &lenient()).unwrap(), ["1.5", "∅", "∅", "2.0"]);
         assert_eq!(
-            shown(&["1,200.5", "1,200", ".5", "1,234,567"], "float64", &english).unwrap(),
+            parse_and_format(&["1.200,5", "1.200", "0,5", "?"], "float64", &german).unwrap(),
+            ["1200.5", "1200.0", "0.5", "∅"]
+        );
+        assert_eq!(
+            parse_and_format(&["1,200.5", "1,200", ".5", "1,234,567"], "float64", &english).unwrap(),
             ["1200.5", "1200.0", "0.5", "1234567.0"]
         );
         assert_eq!(
-            shown(&["1 483,64", "1\u{a0}200\u{a0}483,5", "1'000,5"], "float64", &german).unwrap(),
+            parse_and_format(&["1 483,64", "1\u{a0}200\u{a0}483,5", "1'000,5"], "float64", &german).unwrap(),
             ["1483.64", "1200483.5", "1000.5"]
         );
-        assert_eq!(shown(&["\u{2212}1.5", "１４．５", "-2"], "float64", &lenient()).unwrap(), ["-1.5", "14.5", "-2.0"]);
-        assert_eq!(shown(&["3.0", " 4 ", "5"], "int64", &lenient()).unwrap(), ["3", "4", "5"]);
-        assert_eq!(shown(&["1", "1,200", "x"], "int64", &english), Err(Misfit { row: 2, value: "x".into() }));
-        assert_eq!(shown(&["1", "NA"], "int64", &CsvOptions::default()), Err(Misfit { row: 1, value: "NA".into() }));
+        assert_eq!(
+            parse_and_format(&["\u{2212}1.5", "１４．５", "-2"], "float64", &lenient()).unwrap(),
+            ["-1.5", "14.5", "-2.0"]
+        );
+        assert_eq!(parse_and_format(&["3.0", " 4 ", "5"], "int64", &lenient()).unwrap(), ["3", "4", "5"]);
+        assert_eq!(parse_and_format(&["1", "1,200", "x"], "int64", &english), Err(InvalidValue { row: 2, value: "x".into() }));
+        assert_eq!(
+            parse_and_format(&["1", "NA"], "int64", &CsvOptions::default()),
+            Err(InvalidValue { row: 1, value: "NA".into() })
+        );
     }
 
     #[test]
-    fn dates_are_read_as_people_write_them() {
+    fn parses_common_date_formats() {
         let american = CsvOptions { dates: Some(DateOrder::Mdy), ..lenient() };
-        assert_eq!(shown(&["2026/1/5", "2026-01-05"], "date", &lenient()).unwrap(), ["2026-01-05"; 2]);
-        assert_eq!(shown(&["05.01.2026", "31/01/2026"], "date", &lenient()).unwrap(), ["2026-01-05", "2026-01-31"]);
-        assert_eq!(shown(&["1/5/2026"], "date", &american).unwrap(), ["2026-01-05"]);
-        assert!(shown(&["1/5/2026"], "date", &lenient()).is_err());
+        assert_eq!(parse_and_format(&["2026/1/5", "2026-01-05"], "date", &lenient()).unwrap(), ["2026-01-05"; 2]);
+        assert_eq!(parse_and_format(&["05.01.2026", "31/01/2026"], "date", &lenient()).unwrap(), ["2026-01-05", "2026-01-31"]);
+        assert_eq!(parse_and_format(&["1/5/2026"], "date", &american).unwrap(), ["2026-01-05"]);
+        assert!(parse_and_format(&["1/5/2026"], "date", &lenient()).is_err());
         let times = ["2026-01-31 09:30", "1/31/2026 9:30 PM", "2026-01-31T09:30:15.25+02", "2026-01-31 09:30:00 UTC"];
         let expected = ["2026-01-31T09:30:00Z", "2026-01-31T21:30:00Z", "2026-01-31T07:30:15.250Z", "2026-01-31T09:30:00Z"];
-        assert_eq!(shown(&times, "timestamp", &american).unwrap(), expected);
+        assert_eq!(parse_and_format(&times, "timestamp", &american).unwrap(), expected);
     }
 
     #[test]
-    fn signs_of_numbers_are_sure_or_not() {
-        let of = |value: &str, group, point| {
-            let Signs { fits, is_sure, .. } = signs(value, group, point);
+    fn separator_matches_report_ambiguity() {
+        let classify = |value: &str, group, point| {
+            let SeparatorMatch { fits, is_unambiguous: is_sure, .. } = match_separators(value, group, point);
             (fits, is_sure)
         };
         for (value, english, german) in [
@@ -376,18 +395,18 @@ mod tests {
             (",", (false, false), (false, false)),
             ("1,2,3", (false, false), (false, false)),
         ] {
-            assert_eq!((of(value, ',', '.'), of(value, '.', ',')), (english, german), "{value}");
+            assert_eq!((classify(value, ',', '.'), classify(value, '.', ',')), (english, german), "{value}");
         }
     }
 
     #[test]
-    fn what_is_no_date_is_none() {
+    fn invalid_dates_are_rejected() {
         for value in
             ["1.5", "10115", "1.2.3", "2026-13-01", "31.02.2026", "1/2/26", "2026-01-31 noon", "192.168.1.2026", "2026-1/2", ""]
         {
-            assert_eq!(moment(value), None, "{value}");
+            assert_eq!(parse_date(value), None, "{value}");
         }
-        let (both, iso) = (moment("1/5/2026").unwrap(), moment("2026-01-05").unwrap());
-        assert!(both.dmy && both.mdy && !both.is_plain && iso.is_plain && both.iso(None).is_none());
+        let (both, iso) = (parse_date("1/5/2026").unwrap(), parse_date("2026-01-05").unwrap());
+        assert!(both.dmy && both.mdy && !both.is_year_first && iso.is_year_first && both.to_iso(None).is_none());
     }
 }

@@ -1,27 +1,36 @@
 //! The `foreign_key` check: referential integrity against another table.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{About, Arguments, Asks, COLUMNS, Kind, PREPARED, Plan, Scope, Test, Verdict, planned, quoted};
-use crate::features::step::as_written;
+use super::{
+    COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED,
+    RowPredicate, plan_check, quote_identifier,
+};
+use crate::features::step::store_unchanged;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "foreign_key",
     doc: "every combination of values in these columns exists in another table; nulls are ignored",
     keys: &[
         COLUMNS,
-        row("to", Range::Text("a table"), Unsaid::Needed, "the referenced table").same(&["references"]),
-        row("key", Range::Columns, Unsaid::Depends("same as `columns`"), "the referenced columns, in the same order as `columns`")
-            .same(&["field", "to_columns"]),
+        parameter_row("to", ParameterRange::Text("a table"), ParameterDefault::Required, "the referenced table")
+            .with_aliases(&["references"]),
+        parameter_row(
+            "key",
+            ParameterRange::Columns,
+            ParameterDefault::Depends("same as `columns`"),
+            "the referenced columns, in the same order as `columns`",
+        )
+        .with_aliases(&["field", "to_columns"]),
     ],
-    same: &["references", "relationships"],
-    keep: as_written,
-    about: |args, table| match ForeignKey::deserialize(args) {
-        Ok(key) => About::Query(key.query(table.unwrap_or(PREPARED))),
-        Err(_) => About::Rows,
+    aliases: &["references", "relationships"],
+    normalize: store_unchanged,
+    input: |args, table| match ForeignKey::deserialize(args) {
+        Ok(key) => CheckInput::Query(key.query(table.unwrap_or(PREPARED))),
+        Err(_) => CheckInput::Rows,
     },
-    plan: planned::<ForeignKey>,
+    plan: plan_check::<ForeignKey>,
 };
 
 #[derive(Deserialize)]
@@ -40,27 +49,33 @@ impl ForeignKey {
 
     /// Returns a query for the rows that have no match in the referenced table.
     fn query(&self, table: &str) -> String {
-        let known: Vec<String> = self.columns.iter().map(|column| format!("child.{} IS NOT NULL", quoted(column))).collect();
-        let same: Vec<String> =
-            self.pairs().map(|(column, key)| format!("parent.{} = child.{}", quoted(key), quoted(column))).collect();
+        let not_null: Vec<String> =
+            self.columns.iter().map(|column| format!("child.{} IS NOT NULL", quote_identifier(column))).collect();
+        let join_conditions: Vec<String> = self
+            .pairs()
+            .map(|(column, key)| format!("parent.{} = child.{}", quote_identifier(key), quote_identifier(column)))
+            .collect();
         format!(
             "SELECT * FROM {} AS child WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS parent WHERE {})",
-            quoted(table),
-            known.join(" AND "),
-            quoted(&self.to),
-            same.join(" AND ")
+            quote_identifier(table),
+            not_null.join(" AND "),
+            quote_identifier(&self.to),
+            join_conditions.join(" AND ")
         )
     }
 }
 
-impl Arguments for ForeignKey {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
+impl CheckArguments for ForeignKey {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
         if self.pairs().count() != self.key.as_ref().unwrap_or(&self.columns).len() || self.pairs().count() != self.columns.len()
         {
-            scope.error("`columns` and `key` have different lengths", "list one column of the referenced table in `key` for each entry in `columns`");
+            scope.error(
+                "`columns` and `key` have different lengths",
+                "list one column of the referenced table in `key` for each entry in `columns`",
+            );
         }
         let names = self.columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
-        Plan::new(Asks::Rows(vec![(String::new(), Test::Row)]), move |counted| Verdict {
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counted| CheckVerdict {
             violations: counted.rows,
             message: format!("rows whose {names} is not in `{}`: {}", self.to, counted.rows),
         })

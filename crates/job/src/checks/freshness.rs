@@ -2,31 +2,41 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{About, Arguments, Asks, Kind, PREPARED, Plan, Scope, Test, Verdict, planned, quoted};
-use crate::features::step::{Refusal, Written};
-use crate::length::Length;
+use super::{
+    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
+    plan_check, quote_identifier,
+};
+use crate::duration::JobDuration;
+use crate::features::step::{ArgumentError, ParsedArguments};
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "freshness",
     doc: "the latest timestamp in a column is recent enough, relative to the time the job was submitted",
     keys: &[
-        row("column", Range::Text("a column"), Unsaid::Needed, "the timestamp or date column").same(&["loaded_at_field"]),
-        row("within", Range::Text("a duration, such as 2d or 12h"), Unsaid::Needed, "maximum age of the latest timestamp").same(&["max_age"]),
+        parameter_row("column", ParameterRange::Text("a column"), ParameterDefault::Required, "the timestamp or date column")
+            .with_aliases(&["loaded_at_field"]),
+        parameter_row(
+            "within",
+            ParameterRange::Text("a duration, such as 2d or 12h"),
+            ParameterDefault::Required,
+            "maximum age of the latest timestamp",
+        )
+        .with_aliases(&["max_age"]),
     ],
-    same: &["recency", "fresh"],
-    keep,
-    about: |args, table| match Freshness::deserialize(args) {
-        Ok(fresh) => About::Query(fresh.query(table.unwrap_or(PREPARED))),
-        Err(_) => About::Rows,
+    aliases: &["recency", "fresh"],
+    normalize: validate_duration,
+    input: |args, table| match Freshness::deserialize(args) {
+        Ok(fresh) => CheckInput::Query(fresh.query(table.unwrap_or(PREPARED))),
+        Err(_) => CheckInput::Rows,
     },
-    plan: planned::<Freshness>,
+    plan: plan_check::<Freshness>,
 };
 
-fn keep(written: Written) -> Result<Value, Refusal> {
-    match written.get("within").and_then(Value::as_str).and_then(Length::read) {
-        Some(_) => Ok(Value::Object(written)),
+fn validate_duration(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    match args.get("within").and_then(Value::as_str).and_then(JobDuration::parse) {
+        Some(_) => Ok(Value::Object(args)),
         None => Err(("within", "`within` is not a valid duration", "use a duration such as `2d`, `12h` or `30min`")),
     }
 }
@@ -41,18 +51,18 @@ struct Freshness {
 impl Freshness {
     /// Returns a query that produces one row if the latest timestamp is too old or missing, and no rows otherwise.
     fn query(&self, table: &str) -> String {
-        let (newest, within) = (format!("max({})", quoted(&self.column)), Length::read(&self.within));
+        let (newest, within) = (format!("max({})", quote_identifier(&self.column)), JobDuration::parse(&self.within));
         let within = within.map(|length| length.sql).unwrap_or_default();
         format!(
             "SELECT newest FROM (SELECT {newest} AS newest FROM {}) WHERE newest IS NULL OR newest < now() - INTERVAL '{within}'",
-            quoted(table)
+            quote_identifier(table)
         )
     }
 }
 
-impl Arguments for Freshness {
-    fn plan(self, _: &mut Scope<'_>) -> Plan {
-        Plan::new(Asks::Rows(vec![(String::new(), Test::Row)]), move |counted| Verdict {
+impl CheckArguments for Freshness {
+    fn plan(self, _: &mut CheckPlanner<'_>) -> CheckPlan {
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counted| CheckVerdict {
             violations: counted.rows,
             message: format!("the latest `{}` is more than {} old", self.column, self.within),
         })

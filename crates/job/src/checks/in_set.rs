@@ -2,25 +2,35 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{Arguments, COLUMNS, Kind, Plan, Scope, Test, its_rows, literal, planned, quoted};
-use crate::features::Type;
-use crate::features::step::as_written;
+use super::{
+    COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, plan_check, quote_identifier, quote_literal,
+    table_rows,
+};
+use crate::features::FeatureType;
+use crate::features::step::store_unchanged;
 
-const LIST: Range = Range::Other(
+const LIST: ParameterRange = ParameterRange::Other(
     "a list of values",
     r#"{"type": "array", "items": {"type": ["string", "number", "boolean"]}, "minItems": 1, "uniqueItems": true}"#,
 );
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "in_set",
     doc: "every value is in a list of accepted values; nulls are ignored",
-    keys: &[COLUMNS, row("values", LIST, Unsaid::Needed, "the accepted values").same(&["value_set", "accepted_values", "set"])],
-    same: &["accepted_values", "expect_column_values_to_be_in_set"],
-    keep: as_written,
-    about: its_rows,
-    plan: planned::<InSet>,
+    keys: &[
+        COLUMNS,
+        parameter_row("values", LIST, ParameterDefault::Required, "the accepted values").with_aliases(&[
+            "value_set",
+            "accepted_values",
+            "set",
+        ]),
+    ],
+    aliases: &["accepted_values", "expect_column_values_to_be_in_set"],
+    normalize: store_unchanged,
+    input: table_rows,
+    plan: plan_check::<InSet>,
 };
 
 #[derive(Deserialize)]
@@ -30,17 +40,18 @@ struct InSet {
     values: Vec<Value>,
 }
 
-impl Arguments for InSet {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |_| true, "columns of a supported type");
+impl CheckArguments for InSet {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
         let mut tests = Vec::new();
         for column in &columns {
-            let ty = scope.frame.get(column).and_then(|col| col.ty()).unwrap_or(Type::Text);
-            let allowed: Option<Vec<String>> = self.values.iter().map(|value| written(value, ty)).collect();
+            let ty = scope.frame.get(column).and_then(|col| col.ty()).unwrap_or(FeatureType::Text);
+            let allowed: Option<Vec<String>> = self.values.iter().map(|value| to_sql_literal(value, ty)).collect();
             match allowed {
-                Some(allowed) => tests.push(format!("{} NOT IN ({})", quoted(column), allowed.join(", "))),
+                Some(allowed) => tests.push(format!("{} NOT IN ({})", quote_identifier(column), allowed.join(", "))),
                 None => {
-                    let message = format!("column `{column}` is {}, but some of the accepted values have a different type", ty.name());
+                    let message =
+                        format!("column `{column}` is {}, but some of the accepted values have a different type", ty.name());
                     scope.error(message, "use values of the column's type");
                     tests.push("false".to_owned());
                 }
@@ -49,22 +60,23 @@ impl Arguments for InSet {
         let shown: Vec<String> = self.values.iter().take(5).map(ToString::to_string).collect();
         let more = if self.values.len() > shown.len() { ", …" } else { "" };
         let allowed = format!("{}{more}", shown.join(", "));
-        let say = move |column: &str, broken, rows| format!("`{column}` is not one of {allowed} in {broken} of {rows} rows");
-        let at = |column: &String| columns.iter().position(|other| other == column).unwrap_or_default();
-        Plan::each(&columns, |column| Test::True(tests[at(column)].clone()), say)
+        let describe =
+            move |column: &str, violations, rows| format!("`{column}` is not one of {allowed} in {violations} of {rows} rows");
+        let index_of = |column: &String| columns.iter().position(|other| other == column).unwrap_or_default();
+        CheckPlan::per_column(&columns, |column| RowPredicate::True(tests[index_of(column)].clone()), describe)
     }
 }
 
 /// Formats a value as a SQL literal for a column of type `ty`. Returns `None` if the types are incompatible.
-fn written(value: &Value, ty: Type) -> Option<String> {
+fn to_sql_literal(value: &Value, ty: FeatureType) -> Option<String> {
     match (value, ty) {
-        (Value::String(text), Type::Text) => Some(literal(text)),
-        (Value::String(text), Type::Date) => Some(format!("CAST({} AS DATE)", literal(text))),
-        (Value::String(text), Type::Timestamp) => Some(format!("CAST({} AS TIMESTAMP)", literal(text))),
+        (Value::String(text), FeatureType::Text) => Some(quote_literal(text)),
+        (Value::String(text), FeatureType::Date) => Some(format!("CAST({} AS DATE)", quote_literal(text))),
+        (Value::String(text), FeatureType::Timestamp) => Some(format!("CAST({} AS TIMESTAMP)", quote_literal(text))),
         // For example, a postal code such as 10115 in a string column.
-        (Value::Number(_) | Value::Bool(_), Type::Text) => Some(literal(&value.to_string())),
+        (Value::Number(_) | Value::Bool(_), FeatureType::Text) => Some(quote_literal(&value.to_string())),
         (Value::Number(number), ty) if ty.is_number() => Some(number.to_string()),
-        (Value::Bool(flag), Type::Bool) => Some(flag.to_string()),
+        (Value::Bool(flag), FeatureType::Bool) => Some(flag.to_string()),
         _ => None,
     }
 }

@@ -23,15 +23,15 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{Param as Key, Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec as Key, parameter_row};
 
-use crate::features::frame::{Col, Frame};
-use crate::features::step::{Refusal, Written};
-use crate::features::{Sql, Type};
-use crate::{JobError, Param};
+use crate::features::frame::{FeatureColumn, FeatureSchema};
+use crate::features::step::{ArgumentError, ParsedArguments};
+use crate::features::{FeatureType, SqlExpressionPlanner};
+use crate::{JobError, JobParam};
 
 /// All kinds of check.
-pub const KINDS: &[Kind] = &[
+pub const KINDS: &[CheckDefinition] = &[
     not_null::KIND,
     null_fraction::KIND,
     range::KIND,
@@ -47,7 +47,7 @@ pub const KINDS: &[Kind] = &[
 ];
 
 /// The definition of a kind of check: its syntax in job files and its planning function.
-pub struct Kind {
+pub struct CheckDefinition {
     /// Name in job files.
     pub name: &'static str,
     /// User-facing description of the condition under which the check passes.
@@ -55,16 +55,16 @@ pub struct Kind {
     /// Parameters. If only the first one is required, its value may be given without the key.
     pub keys: &'static [Key],
     /// Names that other tools use for this check. They are accepted with a note.
-    pub same: &'static [&'static str],
+    pub aliases: &'static [&'static str],
     /// Validates the parsed arguments and converts them to the form stored in the job.
-    pub keep: fn(Written) -> Result<Value, Refusal>,
+    pub normalize: fn(ParsedArguments) -> Result<Value, ArgumentError>,
     /// Returns the rows to check, given the arguments and the check's `table`.
-    pub about: fn(&Value, Option<&str>) -> About,
+    pub input: fn(&Value, Option<&str>) -> CheckInput,
     /// Plans the counts and records all errors. This is [`plan_check`] for the check's argument type.
-    pub plan: fn(&Value, &mut Scope<'_>) -> Result<Plan, serde_json::Error>,
+    pub plan: fn(&Value, &mut CheckPlanner<'_>) -> Result<CheckPlan, serde_json::Error>,
 }
 
-impl fmt::Debug for Kind {
+impl fmt::Debug for CheckDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CheckDefinition").field("name", &self.name).finish_non_exhaustive()
     }
@@ -72,30 +72,36 @@ impl fmt::Debug for Kind {
 
 /// The rows that a check runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum About {
+pub enum CheckInput {
     /// Prepared rows, or those of the table that the check names.
     Rows,
     /// The result of this query, which may read `prepared` and any table.
     Query(String),
     /// The prepared rows, compared with their values as of earlier dates.
-    Past(no_look_ahead::Past),
+    PointInTime(no_look_ahead::LookAheadCheck),
 }
 
 /// The table name under which check queries see the prepared rows.
 pub const PREPARED: &str = "prepared";
 
 /// The `columns` parameter, which is the first parameter of most checks.
-pub const COLUMNS: Key = row("columns", Range::Columns, Unsaid::Needed, "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column").same(&["column"]);
+pub const COLUMNS: Key = parameter_row(
+    "columns",
+    ParameterRange::Columns,
+    ParameterDefault::Required,
+    "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column",
+)
+.with_aliases(&["column"]);
 
 /// Looks up a kind of check by name or alias.
-pub fn called(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name || kind.same.contains(&name))
+pub fn find_check(name: &str) -> Option<&'static CheckDefinition> {
+    KINDS.iter().find(|kind| kind.name == name || kind.aliases.contains(&name))
 }
 
 /// A predicate that selects the rows to count.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Test {
+pub enum RowPredicate {
     /// Matches every row.
     Row,
     /// The column is null. NaN does not count as null.
@@ -115,95 +121,95 @@ pub enum Test {
 
 /// The counts that a check needs.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Asks {
+pub enum CheckCounts {
     /// Counts the rows that match each predicate, labeled by column. The label is empty if the predicate is not about a
     /// single column.
-    Rows(Vec<(String, Test)>),
+    Rows(Vec<(String, RowPredicate)>),
     /// Counts the rows that duplicate an earlier row in all of these columns.
-    Repeated(Vec<String>),
+    Duplicates(Vec<String>),
 }
 
 /// The result of counting for one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counted {
+pub struct ViolationCounts {
     /// Number of rows checked.
     pub rows: u64,
     /// Number of violating rows for each requested count, in order.
-    pub broken: Vec<u64>,
+    pub violations: Vec<u64>,
 }
 
 /// The outcome of a check. The check passes if there are no violations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct CheckVerdict {
     /// Number of violations.
     pub violations: u64,
     /// User-facing description of the failure.
     pub message: String,
 }
 
-type Judge = dyn Fn(&Counted) -> Verdict + Send + Sync;
+type VerdictFn = dyn Fn(&ViolationCounts) -> CheckVerdict + Send + Sync;
 
 /// A check whose columns have been resolved.
 #[derive(Clone)]
-pub struct Plan {
+pub struct CheckPlan {
     /// The counts to compute.
-    pub asks: Asks,
-    judge: Arc<Judge>,
+    pub counts: CheckCounts,
+    verdict_fn: Arc<VerdictFn>,
 }
 
-impl Plan {
+impl CheckPlan {
     /// Creates a plan from the counts to compute and a function that evaluates them.
-    pub fn new(asks: Asks, judge: impl Fn(&Counted) -> Verdict + Send + Sync + 'static) -> Self {
-        Self { asks, judge: Arc::new(judge) }
+    pub fn new(asks: CheckCounts, judge: impl Fn(&ViolationCounts) -> CheckVerdict + Send + Sync + 'static) -> Self {
+        Self { counts: asks, verdict_fn: Arc::new(judge) }
     }
 
     /// Creates a plan that applies a predicate to each column. `describe` formats the message for a failing column from
     /// its name, its number of violations and the total number of rows.
-    pub fn each(
+    pub fn per_column(
         columns: &[String],
-        test: impl Fn(&String) -> Test,
-        say: impl Fn(&str, u64, u64) -> String + Send + Sync + 'static,
+        test: impl Fn(&String) -> RowPredicate,
+        describe: impl Fn(&str, u64, u64) -> String + Send + Sync + 'static,
     ) -> Self {
         let names = columns.to_vec();
-        Self::new(Asks::Rows(columns.iter().map(|column| (column.clone(), test(column))).collect()), move |counted| {
-            let broken = names.iter().zip(&counted.broken).filter(|(_, rows)| **rows > 0);
-            let (violations, words): (Vec<u64>, Vec<String>) =
-                broken.map(|(column, rows)| (*rows, say(column, *rows, counted.rows))).unzip();
-            Verdict { violations: violations.iter().sum(), message: words.join("; ") }
+        Self::new(CheckCounts::Rows(columns.iter().map(|column| (column.clone(), test(column))).collect()), move |counted| {
+            let failing = names.iter().zip(&counted.violations).filter(|(_, rows)| **rows > 0);
+            let (violations, messages): (Vec<u64>, Vec<String>) =
+                failing.map(|(column, rows)| (*rows, describe(column, *rows, counted.rows))).unzip();
+            CheckVerdict { violations: violations.iter().sum(), message: messages.join("; ") }
         })
     }
 
     /// Evaluates the counts.
-    pub fn judge(&self, counted: &Counted) -> Verdict {
-        (self.judge)(counted)
+    pub fn evaluate(&self, counted: &ViolationCounts) -> CheckVerdict {
+        (self.verdict_fn)(counted)
     }
 }
 
 /// The context for planning a check: the available columns and the errors found so far.
-pub struct Scope<'a> {
+pub struct CheckPlanner<'a> {
     /// Columns of the table.
-    pub frame: &'a Frame,
+    pub frame: &'a FeatureSchema,
     /// Planner for SQL predicates.
-    pub sql: &'a dyn Sql,
+    pub sql: &'a dyn SqlExpressionPlanner,
     /// Job parameters, which predicates may use.
-    pub params: &'a BTreeMap<String, Param>,
+    pub params: &'a BTreeMap<String, JobParam>,
     /// Columns with a role.
-    pub beside: Vec<String>,
+    pub role_columns: Vec<String>,
     /// Key path of the check, such as `checks[2].range`.
     pub path: String,
     /// All errors found so far.
     pub errors: Vec<JobError>,
 }
 
-impl Scope<'_> {
+impl CheckPlanner<'_> {
     /// Resolves patterns to column names. Records an error for each explicitly named column of an unsupported type.
     /// `expected` describes the supported types.
-    pub fn columns(&mut self, patterns: &[String], fits: impl Fn(Type) -> bool, takes: &str) -> Vec<String> {
-        let fits = |col: &Col| col.ty().is_some_and(&fits);
-        let mut selected = self.frame.select(&self.path, patterns, fits, takes);
+    pub fn resolve_columns(&mut self, patterns: &[String], fits: impl Fn(FeatureType) -> bool, expected: &str) -> Vec<String> {
+        let fits = |col: &FeatureColumn| col.ty().is_some_and(&fits);
+        let mut selected = self.frame.select(&self.path, patterns, fits, expected);
         self.errors.append(&mut selected.errors);
         for col in selected.picked.iter().filter_map(|name| self.frame.get(name)).filter(|col| !fits(col)) {
-            let message = format!("column `{}` is {}, but this check requires {takes}", col.name, col.kind.name());
+            let message = format!("column `{}` is {}, but this check requires {expected}", col.name, col.kind.name());
             self.errors.push(JobError::at(&self.path, message).hint("cast it in `prepare`, or remove it from the check"));
         }
         selected.picked
@@ -215,9 +221,9 @@ impl Scope<'_> {
     }
 
     /// Records an error unless `text` is a row-wise SQL predicate over the available columns.
-    pub fn condition(&mut self, text: &str) {
+    pub fn validate_predicate(&mut self, text: &str) {
         match self.sql.plan(&self.path, text, &self.frame.inputs(), self.params) {
-            Ok(planned) if planned.ty == Type::Bool => {}
+            Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
@@ -228,55 +234,55 @@ impl Scope<'_> {
 }
 
 /// The typed arguments of a check.
-trait Arguments: DeserializeOwned {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan;
+trait CheckArguments: DeserializeOwned {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan;
 }
 
 /// Returns [`CheckInput::Rows`], which is the input of most checks.
-fn its_rows(_: &Value, _: Option<&str>) -> About {
-    About::Rows
+fn table_rows(_: &Value, _: Option<&str>) -> CheckInput {
+    CheckInput::Rows
 }
 
 /// Deserializes the arguments as `A` and plans the check.
-fn planned<A: Arguments>(args: &Value, scope: &mut Scope<'_>) -> Result<Plan, serde_json::Error> {
+fn plan_check<A: CheckArguments>(args: &Value, scope: &mut CheckPlanner<'_>) -> Result<CheckPlan, serde_json::Error> {
     Ok(A::deserialize(args)?.plan(scope))
 }
 
 /// Arguments of checks whose only parameter is `columns`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Columns {
+struct ColumnsArgs {
     columns: Vec<String>,
 }
 
 /// The `min` parameter. Both `min` and `max` are inclusive.
-const MIN: Key = row(
+const MIN: Key = parameter_row(
     "min",
-    Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
-    Unsaid::Depends("none"),
+    ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
+    ParameterDefault::Depends("none"),
     "minimum allowed value",
 )
-.same(&["min_value", "ge"]);
-const MAX: Key = row(
+.with_aliases(&["min_value", "ge"]);
+const MAX: Key = parameter_row(
     "max",
-    Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
-    Unsaid::Depends("none"),
+    ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
+    ParameterDefault::Depends("none"),
     "maximum allowed value",
 )
-.same(&["max_value", "le"]);
+.with_aliases(&["max_value", "le"]);
 
 /// Rejects arguments that have no bound, or whose `min` exceeds `max`.
-fn bounded(written: Written) -> Result<Value, Refusal> {
-    let bound = |key: &str| written.get(key).and_then(Value::as_f64);
+fn validate_bounds(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let bound = |key: &str| args.get(key).and_then(Value::as_f64);
     match (bound("min"), bound("max")) {
         (None, None) => Err(("min", "the check requires at least one bound", "set `min`, `max` or both")),
         (Some(min), Some(max)) if min > max => Err(("min", "`min` is greater than `max`", "swap the two values")),
-        _ => Ok(Value::Object(written)),
+        _ => Ok(Value::Object(args)),
     }
 }
 
 /// Formats bounds for a message, such as "between 1 and 5".
-fn bounds(min: Option<String>, max: Option<String>) -> String {
+fn describe_bounds(min: Option<String>, max: Option<String>) -> String {
     match (min, max) {
         (Some(min), Some(max)) => format!("between {min} and {max}"),
         (Some(min), None) => format!("at least {min}"),
@@ -286,12 +292,12 @@ fn bounds(min: Option<String>, max: Option<String>) -> String {
 }
 
 /// Quotes a SQL identifier.
-fn quoted(column: &str) -> String {
+fn quote_identifier(column: &str) -> String {
     format!("\"{}\"", column.replace('"', "\"\""))
 }
 
 /// Quotes a SQL string literal.
-fn literal(text: &str) -> String {
+fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
@@ -300,18 +306,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_holds_what_it_says() {
+    fn checks_are_documented_and_have_unique_names() {
         for (i, kind) in KINDS.iter().enumerate() {
             assert!(!kind.doc.is_empty() && !kind.keys.is_empty());
-            for name in kind.same.iter().chain([&kind.name]) {
-                assert_eq!(called(name).map(|found| found.name), Some(kind.name), "{name}");
-                assert!(KINDS[..i].iter().all(|other| other.name != *name && !other.same.contains(name)), "{name}");
+            for name in kind.aliases.iter().chain([&kind.name]) {
+                assert_eq!(find_check(name).map(|found| found.name), Some(kind.name), "{name}");
+                assert!(KINDS[..i].iter().all(|other| other.name != *name && !other.aliases.contains(name)), "{name}");
             }
         }
     }
 
     #[test]
-    fn names_and_texts_cannot_leave_their_quotes() {
-        assert_eq!((quoted("a\"b"), literal("it's")), ("\"a\"\"b\"".to_owned(), "'it''s'".to_owned()));
+    fn quoting_escapes_embedded_quotes() {
+        assert_eq!((quote_identifier("a\"b"), quote_literal("it's")), ("\"a\"\"b\"".to_owned(), "'it''s'".to_owned()));
     }
 }

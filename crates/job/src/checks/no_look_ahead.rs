@@ -6,64 +6,73 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{About, Arguments, Asks, Kind, PREPARED, Plan, Scope, Test, Verdict, planned, quoted};
-use crate::features::Type;
-use crate::features::frame::Col;
-use crate::features::step::as_written;
+use super::{
+    CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
+    plan_check, quote_identifier,
+};
+use crate::features::FeatureType;
+use crate::features::frame::FeatureColumn;
+use crate::features::step::store_unchanged;
 use crate::history::{self, HistorySpec};
-use crate::{Job, JobError, Table};
+use crate::{Job, JobError, TableSpec};
 
 /// Name of the check in job files.
 pub const NAME: &str = "no_look_ahead";
 
 /// Name of the flag column that marks rows computed as of a cutoff date. Also the prefix of the per-date views.
-const KNOWN: &str = "__known";
+const AS_OF_FLAG: &str = "__known";
 
-pub(super) const KIND: Kind = Kind {
+pub(super) const KIND: CheckDefinition = CheckDefinition {
     name: NAME,
     doc: "no feature depends on data from after its row's timestamp, according to each table's `time` column",
     keys: &[
-        row("dates", Range::Whole(0, 100), Unsaid::Is("2"), "number of cutoff dates to test; 0 disables the check"),
-        row(
+        parameter_row(
+            "dates",
+            ParameterRange::Integer(0, 100),
+            ParameterDefault::Fixed("2"),
+            "number of cutoff dates to test; 0 disables the check",
+        ),
+        parameter_row(
             "time",
-            Range::Text("a column"),
-            Unsaid::Depends("`columns.time`, or the `time` of a table"),
+            ParameterRange::Text("a column"),
+            ParameterDefault::Depends("`columns.time`, or the `time` of a table"),
             "the prepared column that holds each row's timestamp",
         ),
     ],
-    same: &["no_leakage", "point_in_time"],
-    keep: as_written,
-    about: |args, _| Past::deserialize(args).map_or(About::Rows, About::Past),
-    plan: planned::<Past>,
+    aliases: &["no_leakage", "point_in_time"],
+    normalize: store_unchanged,
+    input: |args, _| LookAheadCheck::deserialize(args).map_or(CheckInput::Rows, CheckInput::PointInTime),
+    plan: plan_check::<LookAheadCheck>,
 };
 
 /// Arguments of the `no_look_ahead` check.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Past {
+pub struct LookAheadCheck {
     /// Number of cutoff dates to test.
     pub dates: u32,
     time: Option<String>,
 }
 
-impl Past {
+impl LookAheadCheck {
     /// Returns the name of the prepared column that holds each row's timestamp.
     ///
     /// # Errors
     /// Fails if there is no such column, if it is ambiguous, or if it is not a date or timestamp.
-    pub fn time<'a>(&'a self, job: &'a Job, columns: &[(String, Type)]) -> Result<&'a str, JobError> {
-        let there = |name: &str| columns.iter().any(|(column, _)| column == name);
-        let said = self.time.as_ref().or(job.columns.time.as_ref());
-        let mut found: Vec<&String> = match said {
+    pub fn time_column<'a>(&'a self, job: &'a Job, columns: &[(String, FeatureType)]) -> Result<&'a str, JobError> {
+        let exists = |name: &str| columns.iter().any(|(column, _)| column == name);
+        let configured = self.time.as_ref().or(job.columns.time.as_ref());
+        let mut found: Vec<&String> = match configured {
             Some(name) => vec![name],
             None => job.tables.iter().filter_map(|table| table.time.as_ref()).collect(),
         };
-        found.retain(|name| there(name));
+        found.retain(|name| exists(name));
         found.dedup();
-        let is_time =
-            |name: &str| columns.iter().any(|(column, ty)| column == name && matches!(ty, Type::Date | Type::Timestamp));
+        let is_time = |name: &str| {
+            columns.iter().any(|(column, ty)| column == name && matches!(ty, FeatureType::Date | FeatureType::Timestamp))
+        };
         match found.as_slice() {
             [name] if is_time(name) => Ok(name),
             [name] => {
@@ -71,12 +80,12 @@ impl Past {
                 Err(JobError::at("columns.time", message).hint("cast it in `prepare`: CAST(… AS TIMESTAMP)"))
             }
             _ => {
-                let message = match said {
+                let message = match configured {
                     Some(name) => format!("time column `{name}` is not in the prepared rows"),
                     None => "cannot determine the time column of the prepared rows".to_owned(),
                 };
-                let hint =
-                    "select the column in `prepare` and set `columns: {time: …}`, or disable the check with `- {no_look_ahead: 0}`";
+                let hint = "select the column in `prepare` and set `columns: {time: …}`, or disable the check with `- \
+                     {no_look_ahead: 0}`";
                 Err(JobError::at("columns.time", message).hint(hint))
             }
         }
@@ -90,8 +99,13 @@ impl Past {
     ///
     /// # Errors
     /// Fails if the rows have no key or time column, or if no table has a `time` column.
-    pub fn question(&self, job: &Job, columns: &[(String, Type)], dates: &[i64]) -> Result<(Vec<Table>, String), JobError> {
-        let time = self.time(job, columns)?;
+    pub fn comparison_query(
+        &self,
+        job: &Job,
+        columns: &[(String, FeatureType)],
+        dates: &[i64],
+    ) -> Result<(Vec<TableSpec>, String), JobError> {
+        let time = self.time_column(job, columns)?;
         if job.columns.key.is_empty() {
             let error = JobError::at("columns.key", format!("`{NAME}` compares rows by key, but no key column is set"));
             return Err(error.hint("list the columns that identify a row: `columns: {key: [customer_id, as_of]}`"));
@@ -101,65 +115,73 @@ impl Past {
             return Err(error.hint("set the column: `tables: {payments: {path: …, time: paid_on}}`"));
         }
         let roles = &job.columns;
-        let beside = [&roles.target, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
+        let role_columns = [&roles.target, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
         let is_feature = |name: &String| {
-            name != time && !roles.key.contains(name) && !roles.ignore.contains(name) && !beside.contains(&&Some(name.clone()))
+            name != time
+                && !roles.key.contains(name)
+                && !roles.ignore.contains(name)
+                && !role_columns.contains(&&Some(name.clone()))
         };
         let features: Vec<String> =
-            columns.iter().map(|(name, _)| name).filter(|name| is_feature(name)).map(|name| quoted(name)).collect();
-        let mut by: Vec<String> = roles.key.iter().map(|name| quoted(name)).collect();
+            columns.iter().map(|(name, _)| name).filter(|name| is_feature(name)).map(|name| quote_identifier(name)).collect();
+        let mut by: Vec<String> = roles.key.iter().map(|name| quote_identifier(name)).collect();
         if !roles.key.iter().any(|name| name == time) {
-            by.push(quoted(time));
+            by.push(quote_identifier(time));
         }
         // In a `history` section, a date means the start of that day in the section's time zone.
-        let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == Type::Date);
+        let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == FeatureType::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
         let spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
-        let (by, time) = (by.join(", "), format!("CAST({} AS TIMESTAMP)", quoted(time)));
-        let rows = |view: &str, condition: String, then: bool| {
+        let (by, time) = (by.join(", "), format!("CAST({} AS TIMESTAMP)", quote_identifier(time)));
+        let rows = |view: &str, condition: String, is_as_of: bool| {
             let columns = features.iter().map(|name| format!(", {name}")).collect::<String>();
-            format!("SELECT {by}{columns}, {then} AS {KNOWN} FROM {view} WHERE {condition}")
+            format!("SELECT {by}{columns}, {is_as_of} AS {AS_OF_FLAG} FROM {view} WHERE {condition}")
         };
 
-        let last = job.tables.last().map(|table| format!("SELECT * FROM {}", quoted(&table.name)));
+        let last = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
         let prepare = job.prepare.clone().or(last).unwrap_or_default();
         let mut tables = job.tables.clone();
-        tables.push(Table::view(PREPARED, &prepare));
+        tables.push(TableSpec::view(PREPARED, &prepare));
         let mut dates = dates.to_vec();
         dates.sort_unstable_by(|a, b| b.cmp(a));
         dates.dedup();
-        let newest = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", instant(*date)));
+        let newest = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", timestamp_sql(*date)));
         let mut parts = vec![rows(PREPARED, newest, false)];
         // Go from the newest date to the oldest, because each cutoff filters the tables of the previous one.
         for (at, date) in dates.iter().enumerate() {
-            let cutoff = instant(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
+            let cutoff = timestamp_sql(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
             for table in &job.tables {
-                let again = |sql: String| Table { again: true, ..Table::view(&table.name, sql) };
-                tables.extend(table.sql.clone().map(again));
+                let shadow = |sql: String| TableSpec { again: true, ..TableSpec::view(&table.name, sql) };
+                tables.extend(table.sql.clone().map(shadow));
                 let known = table.time.as_ref().map(|known| {
-                    let (name, known) = (quoted(&table.name), history::check_time(&table.name, known));
+                    let (name, known) = (quote_identifier(&table.name), history::check_time(&table.name, known));
                     // A time beyond the range of nanoseconds, such as 9999-12-31, lies before or after every date.
                     let (within, beyond) = (
                         format!("TRY_CAST({known} AS TIMESTAMP) <= {cutoff}"),
                         format!("CAST(CAST({known} AS TIMESTAMP(0)) AS BIGINT) < 0"),
                     );
-                    again(format!("SELECT * FROM {name} WHERE {known} IS NULL OR coalesce({within}, {beyond})"))
+                    shadow(format!("SELECT * FROM {name} WHERE {known} IS NULL OR coalesce({within}, {beyond})"))
                 });
                 tables.extend(known);
             }
-            let view = format!("{KNOWN}_{at}");
-            tables.push(Table::view(&view, &prepare));
-            let older = dates.get(at + 1).map(|older| format!(" AND {time} > {}", instant(*older))).unwrap_or_default();
-            parts.push(rows(&view, format!("{time} <= {}{older}", instant(*date)), true));
+            let view = format!("{AS_OF_FLAG}_{at}");
+            tables.push(TableSpec::view(&view, &prepare));
+            let older = dates.get(at + 1).map(|older| format!(" AND {time} > {}", timestamp_sql(*older))).unwrap_or_default();
+            parts.push(rows(&view, format!("{time} <= {}{older}", timestamp_sql(*date)), true));
         }
         // Group the two versions of each row, and show both values of every feature that differs.
         let changed = features.iter().map(|name| {
-            let (then, now) = (format!("max({name}) FILTER (WHERE {KNOWN})"), format!("max({name}) FILTER (WHERE NOT {KNOWN})"));
+            let (is_as_of, now) =
+                (format!("max({name}) FILTER (WHERE {AS_OF_FLAG})"), format!("max({name}) FILTER (WHERE NOT {AS_OF_FLAG})"));
             let text = |value: &str| format!("coalesce(CAST({value} AS VARCHAR), 'null')");
-            format!(",\n  CASE WHEN {then} IS DISTINCT FROM {now} THEN {} || ' → ' || {} END AS {name}", text(&then), text(&now))
+            format!(
+                ",\n  CASE WHEN {is_as_of} IS DISTINCT FROM {now} THEN {} || ' → ' || {} END AS {name}",
+                text(&is_as_of),
+                text(&now)
+            )
         });
         let changed: String = changed.collect();
-        let both = format!("count(*) FILTER (WHERE {KNOWN}) > 0 AND count(*) FILTER (WHERE NOT {KNOWN}) > 0");
+        let both = format!("count(*) FILTER (WHERE {AS_OF_FLAG}) > 0 AND count(*) FILTER (WHERE NOT {AS_OF_FLAG}) > 0");
         Ok((
             tables,
             format!("SELECT {by}{changed}\nFROM (\n  {}\n) GROUP BY {by} HAVING {both}", parts.join("\n  UNION ALL\n  ")),
@@ -167,31 +189,39 @@ impl Past {
     }
 }
 
-fn instant(ns: i64) -> String {
+fn timestamp_sql(ns: i64) -> String {
     format!("CAST(to_timestamp_nanos({ns}) AS TIMESTAMP)")
 }
 
-impl Arguments for Past {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
+impl CheckArguments for LookAheadCheck {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
         // The comparison query returns each feature as a string column. Key and time columns may be strings too, so
         // exclude them.
-        let is_feature = |col: &&Col| {
-            col.ty() == Some(Type::Text) && !scope.beside.contains(&col.name) && self.time.as_ref() != Some(&col.name)
+        let is_feature = |col: &&FeatureColumn| {
+            col.ty() == Some(FeatureType::Text)
+                && !scope.role_columns.contains(&col.name)
+                && self.time.as_ref() != Some(&col.name)
         };
         let features: Vec<String> = scope.frame.cols.iter().filter(is_feature).map(|col| col.name.clone()).collect();
-        let asks = features.iter().map(|name| (name.clone(), Test::True(format!("{} IS NOT NULL", quoted(name))))).collect();
-        Plan::new(Asks::Rows(asks), move |counted| {
-            let seen = features.iter().zip(&counted.broken).filter(|(_, rows)| **rows > 0);
-            let words = seen.clone().map(|(name, rows)| {
+        let predicates = features
+            .iter()
+            .map(|name| (name.clone(), RowPredicate::True(format!("{} IS NOT NULL", quote_identifier(name)))))
+            .collect();
+        CheckPlan::new(CheckCounts::Rows(predicates), move |counted| {
+            let leaking = features.iter().zip(&counted.violations).filter(|(_, rows)| **rows > 0);
+            let messages = leaking.clone().map(|(name, rows)| {
                 let share = 100.0 * *rows as f64 / counted.rows.max(1) as f64;
                 format!("`{name}` depends on future data in {rows} of {} rows ({share:.2} %)", counted.rows)
             });
-            Verdict { violations: seen.clone().map(|(_, rows)| rows).sum(), message: words.collect::<Vec<_>>().join("; ") }
+            CheckVerdict {
+                violations: leaking.clone().map(|(_, rows)| rows).sum(),
+                message: messages.collect::<Vec<_>>().join("; "),
+            }
         })
     }
 }
 
 /// Returns whether the stored arguments disable the check (`dates: 0`).
-pub fn is_off(args: &Value) -> bool {
+pub fn is_disabled(args: &Value) -> bool {
     args["dates"] == 0
 }

@@ -1,22 +1,24 @@
 //! The `not_null` check: columns must not contain nulls.
 
-use super::{Arguments, COLUMNS, Columns, Kind, Plan, Scope, Test, its_rows, planned};
-use crate::features::step::as_written;
+use super::{
+    COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, ColumnsArgs, RowPredicate, plan_check, table_rows,
+};
+use crate::features::step::store_unchanged;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "not_null",
     doc: "no value is null",
     keys: &[COLUMNS],
-    same: &["non_null", "expect_column_values_to_not_be_null"],
-    keep: as_written,
-    about: its_rows,
-    plan: planned::<Columns>,
+    aliases: &["non_null", "expect_column_values_to_not_be_null"],
+    normalize: store_unchanged,
+    input: table_rows,
+    plan: plan_check::<ColumnsArgs>,
 };
 
-impl Arguments for Columns {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |_| true, "columns of a supported type");
-        let say = |column: &str, broken, rows| format!("`{column}` has {broken} nulls in {rows} rows");
-        Plan::each(&columns, |column| Test::Null(column.clone()), say)
+impl CheckArguments for ColumnsArgs {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
+        let describe = |column: &str, nulls, rows| format!("`{column}` has {nulls} nulls in {rows} rows");
+        CheckPlan::per_column(&columns, |column| RowPredicate::Null(column.clone()), describe)
     }
 }

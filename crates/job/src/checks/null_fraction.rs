@@ -1,19 +1,22 @@
 //! The `null_fraction` check: limits the fraction of nulls in each column.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{PART, Unsaid, row};
+use sheaf_learn::parameter::{FRACTION, ParameterDefault, parameter_row};
 
-use super::{Arguments, Asks, COLUMNS, Kind, Plan, Scope, Test, Verdict, its_rows, planned};
-use crate::features::step::as_written;
+use super::{
+    COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,
+    table_rows,
+};
+use crate::features::step::store_unchanged;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "null_fraction",
     doc: "the fraction of nulls in each column does not exceed a maximum",
-    keys: &[COLUMNS, row("max", PART, Unsaid::Needed, "maximum allowed fraction of nulls")],
-    same: &["missing_fraction"],
-    keep: as_written,
-    about: its_rows,
-    plan: planned::<NullFraction>,
+    keys: &[COLUMNS, parameter_row("max", FRACTION, ParameterDefault::Required, "maximum allowed fraction of nulls")],
+    aliases: &["missing_fraction"],
+    normalize: store_unchanged,
+    input: table_rows,
+    plan: plan_check::<NullFraction>,
 };
 
 #[derive(Deserialize)]
@@ -23,20 +26,20 @@ struct NullFraction {
     max: f64,
 }
 
-impl Arguments for NullFraction {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let (columns, max) = (scope.columns(&self.columns, |_| true, "columns of a supported type"), self.max);
-        let asks = columns.iter().map(|column| (column.clone(), Test::Null(column.clone()))).collect();
-        Plan::new(Asks::Rows(asks), move |counted| {
-            let share = |nulls: u64| nulls as f64 / counted.rows.max(1) as f64;
-            let many = || columns.iter().zip(&counted.broken).filter(|(_, nulls)| share(**nulls) > max);
-            let words = |(column, nulls): (&String, &u64)| {
-                let found = 100.0 * share(*nulls);
+impl CheckArguments for NullFraction {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let (columns, max) = (scope.resolve_columns(&self.columns, |_| true, "columns of a supported type"), self.max);
+        let predicates = columns.iter().map(|column| (column.clone(), RowPredicate::Null(column.clone()))).collect();
+        CheckPlan::new(CheckCounts::Rows(predicates), move |counted| {
+            let fraction = |nulls: u64| nulls as f64 / counted.rows.max(1) as f64;
+            let failing = || columns.iter().zip(&counted.violations).filter(|(_, nulls)| fraction(**nulls) > max);
+            let describe = |(column, nulls): (&String, &u64)| {
+                let found = 100.0 * fraction(*nulls);
                 format!("`{column}` is null in {found:.3} % of {} rows, more than {} %", counted.rows, 100.0 * max)
             };
-            Verdict {
-                violations: many().map(|(_, nulls)| nulls).sum(),
-                message: many().map(words).collect::<Vec<_>>().join("; "),
+            CheckVerdict {
+                violations: failing().map(|(_, nulls)| nulls).sum(),
+                message: failing().map(describe).collect::<Vec<_>>().join("; "),
             }
         })
     }

@@ -2,33 +2,37 @@
 
 use serde::Deserialize;
 
-use super::{Arguments, COLUMNS, Kind, MAX, MIN, Plan, Scope, Test, bounded, bounds, its_rows, planned};
-use crate::features::Type;
+use super::{
+    COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, MAX, MIN, RowPredicate, describe_bounds, plan_check,
+    table_rows, validate_bounds,
+};
+use crate::features::FeatureType;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "range",
     doc: "every value is within the bounds (inclusive); nulls are ignored, and NaN fails",
     keys: &[COLUMNS, MIN, MAX],
-    same: &["between", "expect_column_values_to_be_between"],
-    keep: bounded,
-    about: its_rows,
-    plan: planned::<Within>,
+    aliases: &["between", "expect_column_values_to_be_between"],
+    normalize: validate_bounds,
+    input: table_rows,
+    plan: plan_check::<RangeArgs>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Within {
+struct RangeArgs {
     columns: Vec<String>,
     min: Option<f64>,
     max: Option<f64>,
 }
 
-impl Arguments for Within {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let Within { columns, min, max } = self;
-        let columns = scope.columns(&columns, Type::is_number, "numeric columns");
-        let allowed = bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
-        let say = move |column: &str, broken, rows| format!("`{column}` is not {allowed} in {broken} of {rows} rows");
-        Plan::each(&columns, |column| Test::Outside { column: column.clone(), min, max }, say)
+impl CheckArguments for RangeArgs {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let RangeArgs { columns, min, max } = self;
+        let columns = scope.resolve_columns(&columns, FeatureType::is_number, "numeric columns");
+        let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
+        let describe =
+            move |column: &str, violations, rows| format!("`{column}` is not {allowed} in {violations} of {rows} rows");
+        CheckPlan::per_column(&columns, |column| RowPredicate::Outside { column: column.clone(), min, max }, describe)
     }
 }

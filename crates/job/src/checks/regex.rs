@@ -2,52 +2,58 @@
 
 use ::regex::Regex;
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{Arguments, COLUMNS, Kind, Plan, Scope, Test, its_rows, literal, planned, quoted};
-use crate::features::Type;
-use crate::features::step::as_written;
+use super::{
+    COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, plan_check, quote_identifier, quote_literal,
+    table_rows,
+};
+use crate::features::FeatureType;
+use crate::features::step::store_unchanged;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "regex",
     doc: "every string contains a match of the pattern; nulls are ignored",
     keys: &[
         COLUMNS,
-        row(
+        parameter_row(
             "pattern",
-            Range::Text("a regular expression"),
-            Unsaid::Needed,
+            ParameterRange::Text("a regular expression"),
+            ParameterDefault::Required,
             "the pattern, in the syntax of Rust's `regex` crate; anchor it with `^` and `$` to match the entire string",
         )
-        .same(&["regex", "match"]),
+        .with_aliases(&["regex", "match"]),
     ],
-    same: &["matches", "expect_column_values_to_match_regex"],
-    keep: as_written,
-    about: its_rows,
-    plan: planned::<Matching>,
+    aliases: &["matches", "expect_column_values_to_match_regex"],
+    normalize: store_unchanged,
+    input: table_rows,
+    plan: plan_check::<RegexArgs>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Matching {
+struct RegexArgs {
     columns: Vec<String>,
     pattern: String,
 }
 
-impl Arguments for Matching {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |ty| ty == Type::Text, "string columns");
+impl CheckArguments for RegexArgs {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = scope.resolve_columns(&self.columns, |ty| ty == FeatureType::Text, "string columns");
         if let Err(error) = Regex::new(&self.pattern) {
             // The last line of the error describes the problem. The lines before it show the position.
-            let why = error.to_string();
-            let why = why.lines().last().unwrap_or_default().trim().trim_start_matches("error: ");
-            scope.error(format!("`{}` is not a valid regular expression: {why}", self.pattern), "escape special characters with a backslash to match them literally");
+            let reason = error.to_string();
+            let reason = reason.lines().last().unwrap_or_default().trim().trim_start_matches("error: ");
+            scope.error(
+                format!("`{}` is not a valid regular expression: {reason}", self.pattern),
+                "escape special characters with a backslash to match them literally",
+            );
         }
-        let pattern = literal(&self.pattern);
-        let test = |column: &String| Test::True(format!("NOT regexp_like({}, {pattern})", quoted(column)));
-        let Matching { pattern: shown, .. } = self;
-        Plan::each(&columns, test, move |column, broken, rows| {
-            format!("`{column}` does not match `{shown}` in {broken} of {rows} rows")
+        let pattern = quote_literal(&self.pattern);
+        let test = |column: &String| RowPredicate::True(format!("NOT regexp_like({}, {pattern})", quote_identifier(column)));
+        let RegexArgs { pattern: shown, .. } = self;
+        CheckPlan::per_column(&columns, test, move |column, violations, rows| {
+            format!("`{column}` does not match `{shown}` in {violations} of {rows} rows")
         })
     }
 }

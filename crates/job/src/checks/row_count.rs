@@ -1,21 +1,26 @@
 //! The `row_count` check: the number of rows must be within bounds.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::{Arguments, Asks, Kind, Plan, Scope, Verdict, bounded, bounds, its_rows, planned};
+use super::{
+    CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, describe_bounds, plan_check, table_rows,
+    validate_bounds,
+};
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "row_count",
     doc: "the number of rows is within the bounds",
     keys: &[
-        row("min", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "minimum number of rows").same(&["min_value"]),
-        row("max", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "maximum number of rows").same(&["max_value"]),
+        parameter_row("min", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("none"), "minimum number of rows")
+            .with_aliases(&["min_value"]),
+        parameter_row("max", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("none"), "maximum number of rows")
+            .with_aliases(&["max_value"]),
     ],
-    same: &["rows", "expect_table_row_count_to_be_between"],
-    keep: bounded,
-    about: its_rows,
-    plan: planned::<RowCount>,
+    aliases: &["rows", "expect_table_row_count_to_be_between"],
+    normalize: validate_bounds,
+    input: table_rows,
+    plan: plan_check::<RowCount>,
 };
 
 #[derive(Deserialize)]
@@ -25,14 +30,14 @@ struct RowCount {
     max: Option<u64>,
 }
 
-impl Arguments for RowCount {
-    fn plan(self, _: &mut Scope<'_>) -> Plan {
+impl CheckArguments for RowCount {
+    fn plan(self, _: &mut CheckPlanner<'_>) -> CheckPlan {
         let RowCount { min, max } = self;
-        Plan::new(Asks::Rows(Vec::new()), move |counted| {
+        CheckPlan::new(CheckCounts::Rows(Vec::new()), move |counted| {
             let rows = counted.rows;
             let outside = min.is_some_and(|min| rows < min) || max.is_some_and(|max| rows > max);
-            let allowed = bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
-            Verdict { violations: u64::from(outside), message: format!("{rows} rows, which is not {allowed}") }
+            let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
+            CheckVerdict { violations: u64::from(outside), message: format!("{rows} rows, which is not {allowed}") }
         })
     }
 }

@@ -1,16 +1,16 @@
 //! The `unique` check: no two rows may have the same values in the given columns.
 
-use super::{Arguments, Asks, COLUMNS, Kind, Plan, Scope, Verdict, its_rows};
-use crate::features::step::as_written;
+use super::{COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, table_rows};
+use crate::features::step::store_unchanged;
 
-pub const KIND: Kind = Kind {
+pub const KIND: CheckDefinition = CheckDefinition {
     name: "unique",
     doc: "no two rows have the same values in all of these columns; rows with a null in any of them are ignored",
     keys: &[COLUMNS],
-    same: &["is_unique", "expect_column_values_to_be_unique"],
-    keep: as_written,
-    about: its_rows,
-    plan: super::planned::<Unique>,
+    aliases: &["is_unique", "expect_column_values_to_be_unique"],
+    normalize: store_unchanged,
+    input: table_rows,
+    plan: super::plan_check::<Unique>,
 };
 
 #[derive(serde::Deserialize)]
@@ -19,13 +19,13 @@ struct Unique {
     columns: Vec<String>,
 }
 
-impl Arguments for Unique {
-    fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |_| true, "columns of a supported type");
+impl CheckArguments for Unique {
+    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
         let names = columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
-        Plan::new(Asks::Repeated(columns), move |counted| {
-            let violations = counted.broken.iter().sum();
-            Verdict { violations, message: format!("duplicate values of {names} in {violations} of {} rows", counted.rows) }
+        CheckPlan::new(CheckCounts::Duplicates(columns), move |counted| {
+            let violations = counted.violations.iter().sum();
+            CheckVerdict { violations, message: format!("duplicate values of {names} in {violations} of {} rows", counted.rows) }
         })
     }
 }

@@ -6,17 +6,17 @@
 use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::suggest::nearest;
+use sheaf_learn::suggest::closest_name;
 
-use super::types::Type;
+use super::types::FeatureType;
 use crate::JobError;
 
 /// The contents of a column between two steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum FeatureColumnKind {
     /// Values that steps can read.
-    Plain(Type),
+    Plain(FeatureType),
     /// An Arrow type that features cannot use.
     Other(String),
     /// One-hot encoded. Only `drop`, `keep` and `rename` accept such a column.
@@ -27,26 +27,26 @@ pub enum Kind {
     Words,
 }
 
-impl Kind {
+impl FeatureColumnKind {
     /// Returns the description used in messages.
     pub fn name(&self) -> String {
         match self {
-            Kind::Plain(ty) => ty.name(),
-            Kind::Other(name) => name.clone(),
-            Kind::Slots => "one-hot encoded".into(),
-            Kind::Sparse(_) => "hashed".into(),
-            Kind::Words => "a bag of words".into(),
+            FeatureColumnKind::Plain(ty) => ty.name(),
+            FeatureColumnKind::Other(name) => name.clone(),
+            FeatureColumnKind::Slots => "one-hot encoded".into(),
+            FeatureColumnKind::Sparse(_) => "hashed".into(),
+            FeatureColumnKind::Words => "a bag of words".into(),
         }
     }
 }
 
 /// A column's state between two steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Col {
+pub struct FeatureColumn {
     /// Column name.
     pub name: String,
     /// Type or encoding of the values.
-    pub kind: Kind,
+    pub kind: FeatureColumnKind,
     /// The column's role, such as `target` or `key`. A role column is never a feature.
     pub role: Option<String>,
     /// Whether the column is currently a feature.
@@ -59,17 +59,17 @@ pub struct Col {
     pub indicator: bool,
 }
 
-impl Col {
+impl FeatureColumn {
     /// Creates an unencoded feature column.
-    pub fn plain(name: &str, ty: Type) -> Col {
-        let (name, kind) = (name.to_string(), Kind::Plain(ty));
-        Col { name, kind, role: None, feature: true, categorical: false, gone: None, indicator: false }
+    pub fn plain(name: &str, ty: FeatureType) -> FeatureColumn {
+        let (name, kind) = (name.to_string(), FeatureColumnKind::Plain(ty));
+        FeatureColumn { name, kind, role: None, feature: true, categorical: false, gone: None, indicator: false }
     }
 
     /// Returns the type of the values, or `None` if steps cannot read them.
-    pub fn ty(&self) -> Option<Type> {
+    pub fn ty(&self) -> Option<FeatureType> {
         match self.kind {
-            Kind::Plain(ty) => Some(ty),
+            FeatureColumnKind::Plain(ty) => Some(ty),
             _ => None,
         }
     }
@@ -77,24 +77,24 @@ impl Col {
 
 /// The schema at one point in the pipeline: the prepared columns, followed by those that steps created.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Frame {
+pub struct FeatureSchema {
     /// All columns, including removed ones.
-    pub cols: Vec<Col>,
+    pub cols: Vec<FeatureColumn>,
     /// Cached position of each name, which makes lookups in a wide schema fast. Steps rename and remove columns in
     /// `cols` directly, so an entry is only a hint and is checked before it is used.
     #[serde(skip)]
     hints: HashMap<String, usize>,
 }
 
-impl PartialEq for Frame {
+impl PartialEq for FeatureSchema {
     fn eq(&self, other: &Self) -> bool {
         self.cols == other.cols
     }
 }
 
-impl FromIterator<Col> for Frame {
+impl FromIterator<FeatureColumn> for FeatureSchema {
     /// Has the effect of [`FeatureSchema::put`] for each column, in linear time.
-    fn from_iter<I: IntoIterator<Item = Col>>(cols: I) -> Self {
+    fn from_iter<I: IntoIterator<Item = FeatureColumn>>(cols: I) -> Self {
         let mut frame = Self::default();
         for col in cols {
             if frame.hints.contains_key(&col.name) {
@@ -107,99 +107,108 @@ impl FromIterator<Col> for Frame {
     }
 }
 
-impl Frame {
+impl FeatureSchema {
     /// Returns the column with this name, unless it has been removed.
-    pub fn get(&self, name: &str) -> Option<&Col> {
+    pub fn get(&self, name: &str) -> Option<&FeatureColumn> {
         self.position(name).map(|at| &self.cols[at])
     }
 
     /// Returns a mutable reference to the column with this name, unless it has been removed.
-    pub fn get_mut(&mut self, name: &str) -> Option<&mut Col> {
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut FeatureColumn> {
         self.position(name).map(|at| &mut self.cols[at])
     }
 
     /// Returns the names and types of the columns that steps can read.
-    pub fn inputs(&self) -> Vec<(String, Type)> {
+    pub fn inputs(&self) -> Vec<(String, FeatureType)> {
         self.cols.iter().filter(|c| c.gone.is_none()).filter_map(|c| Some((c.name.clone(), c.ty()?))).collect()
     }
 
     /// Returns the feature columns in order.
-    pub fn features(&self) -> impl Iterator<Item = &Col> {
+    pub fn features(&self) -> impl Iterator<Item = &FeatureColumn> {
         self.cols.iter().filter(|c| c.feature && c.gone.is_none())
     }
 
     /// Returns the index of a column in `cols`.
     pub fn position(&self, name: &str) -> Option<usize> {
-        let is_match = |c: &Col| c.name == name && c.gone.is_none();
+        let is_match = |c: &FeatureColumn| c.name == name && c.gone.is_none();
         let hint = self.hints.get(name).copied().filter(|at| self.cols.get(*at).is_some_and(is_match));
         hint.or_else(|| self.cols.iter().position(is_match))
     }
 
     /// Appends a column, or replaces the existing column of the same name.
-    pub fn put(&mut self, col: Col) {
+    pub fn put(&mut self, col: FeatureColumn) {
         match self.position(&col.name) {
             Some(at) => self.cols[at] = col,
             None => self.push(col),
         }
     }
 
-    fn push(&mut self, col: Col) {
+    fn push(&mut self, col: FeatureColumn) {
         self.hints.insert(col.name.clone(), self.cols.len());
         self.cols.push(col);
     }
 
     /// Returns the error for an unknown or removed column.
-    pub fn unknown(&self, path: &str, name: &str) -> JobError {
+    pub fn unknown_column_error(&self, path: &str, name: &str) -> JobError {
         if let Some(by) = self.cols.iter().find(|c| c.name == name).and_then(|c| c.gone.as_deref()) {
             return JobError::at(path, format!("column `{name}` was removed by {by}")).hint("move this step before it");
         }
-        let there = self.cols.iter().filter(|c| c.gone.is_none()).map(|c| c.name.as_str());
-        JobError::at(path, format!("column `{name}` not found")).hint(meant(name, there, "available columns:"))
+        let available = self.cols.iter().filter(|c| c.gone.is_none()).map(|c| c.name.as_str());
+        JobError::at(path, format!("column `{name}` not found")).hint(suggest_name(name, available, "available columns:"))
     }
 
     /// Resolves patterns to column names.
     ///
     /// Wildcards match the features that satisfy `accept`, which `expected` describes for error messages. An exact name
     /// matches any existing column, so the caller must check its type.
-    pub fn select(&self, path: &str, patterns: &[String], accept: impl Fn(&Col) -> bool, takes: &str) -> Selected {
+    pub fn select(
+        &self,
+        path: &str,
+        patterns: &[String],
+        accept: impl Fn(&FeatureColumn) -> bool,
+        expected: &str,
+    ) -> ColumnSelection {
         let mut picked: Vec<String> = Vec::new();
         let mut errors = Vec::new();
         for (i, pattern) in patterns.iter().enumerate() {
             let place = if patterns.len() == 1 { path.to_string() } else { format!("{path}[{i}]") };
             let exact = self.get(pattern).is_some();
             match pattern.strip_prefix('-') {
-                Some(removed) if !exact => self.unselect(&place, removed, &mut picked, &mut errors),
+                Some(removed) if !exact => self.apply_exclusion(&place, removed, &mut picked, &mut errors),
                 _ if pattern.ends_with('*') && !exact => {
                     let found = self.matching(&pattern[..pattern.len() - 1], &accept);
                     if found.is_empty() {
-                        let message = format!("`{pattern}` matches no feature column; expected {takes}");
+                        let message = format!("`{pattern}` matches no feature column; expected {expected}");
                         errors.push(JobError::at(&place, message).hint("remove the pattern, or list the columns by name"));
                     }
                     picked.extend(found);
                 }
                 _ if exact => picked.push(pattern.clone()),
-                _ => errors.push(self.unknown(&place, pattern)),
+                _ => errors.push(self.unknown_column_error(&place, pattern)),
             }
         }
         let mut seen = HashSet::new();
         picked.retain(|name| seen.insert(name.clone()));
         if picked.is_empty() && errors.is_empty() {
-            errors.push(JobError::at(path, "no columns are selected").hint(format!("list columns by name, or use \"*\" for all {takes}")));
+            errors.push(
+                JobError::at(path, "no columns are selected")
+                    .hint(format!("list columns by name, or use \"*\" for all {expected}")),
+            );
         }
-        Selected { picked, errors }
+        ColumnSelection { picked, errors }
     }
 
-    fn matching(&self, prefix: &str, accept: impl Fn(&Col) -> bool) -> Vec<String> {
+    fn matching(&self, prefix: &str, accept: impl Fn(&FeatureColumn) -> bool) -> Vec<String> {
         self.features().filter(|c| c.name.starts_with(prefix) && accept(c)).map(|c| c.name.clone()).collect()
     }
 
-    fn unselect(&self, place: &str, removed: &str, picked: &mut Vec<String>, errors: &mut Vec<JobError>) {
-        let known = match removed.strip_suffix('*') {
+    fn apply_exclusion(&self, place: &str, removed: &str, picked: &mut Vec<String>, errors: &mut Vec<JobError>) {
+        let exists = match removed.strip_suffix('*') {
             Some(prefix) => self.cols.iter().any(|c| c.gone.is_none() && c.name.starts_with(prefix)),
             None => self.get(removed).is_some(),
         };
-        if !known {
-            errors.push(self.unknown(place, removed));
+        if !exists {
+            errors.push(self.unknown_column_error(place, removed));
         } else if picked.is_empty() {
             let message = format!("`-{removed}` excludes a column, but no columns are selected before it");
             errors.push(JobError::at(place, message).hint(format!("add \"*\" before it: [\"*\", -{removed}]")));
@@ -212,7 +221,7 @@ impl Frame {
 }
 
 /// The result of resolving column patterns.
-pub struct Selected {
+pub struct ColumnSelection {
     /// The selected column names, without duplicates.
     pub picked: Vec<String>,
     /// Errors in the patterns.
@@ -220,7 +229,7 @@ pub struct Selected {
 }
 
 /// Formats up to twelve names as a comma-separated list, followed by the number of remaining names.
-pub fn listed<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
+pub fn format_name_list<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
     let total = names.clone().count();
     let shown: Vec<String> = names.take(12).map(|n| format!("`{n}`")).collect();
     let more = if total > shown.len() { format!(" and {} more", total - shown.len()) } else { String::new() };
@@ -229,10 +238,10 @@ pub fn listed<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
 
 /// Returns a hint for an unknown name: the closest match if there is one, and otherwise `intro` followed by the
 /// available names.
-pub fn meant<'a>(name: &str, there: impl Iterator<Item = &'a str> + Clone, intro: &str) -> String {
-    match nearest(name, there.clone()) {
+pub fn suggest_name<'a>(name: &str, available: impl Iterator<Item = &'a str> + Clone, intro: &str) -> String {
+    match closest_name(name, available.clone()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("{intro} {}", listed(there)),
+        None => format!("{intro} {}", format_name_list(available)),
     }
 }
 
@@ -240,18 +249,27 @@ pub fn meant<'a>(name: &str, there: impl Iterator<Item = &'a str> + Clone, intro
 mod tests {
     use super::*;
 
-    fn frame() -> Frame {
-        let mut frame = Frame::default();
-        for (name, ty) in [("amt_in", Type::Float64), ("amt_out", Type::Float64), ("city", Type::Text), ("age", Type::Int(64))] {
-            frame.put(Col::plain(name, ty));
+    fn frame() -> FeatureSchema {
+        let mut frame = FeatureSchema::default();
+        for (name, ty) in [
+            ("amt_in", FeatureType::Float64),
+            ("amt_out", FeatureType::Float64),
+            ("city", FeatureType::Text),
+            ("age", FeatureType::Int(64)),
+        ] {
+            frame.put(FeatureColumn::plain(name, ty));
         }
-        frame.put(Col { role: Some("key".into()), feature: false, ..Col::plain("amt_id", Type::Int(64)) });
+        frame.put(FeatureColumn {
+            role: Some("key".into()),
+            feature: false,
+            ..FeatureColumn::plain("amt_id", FeatureType::Int(64))
+        });
         frame
     }
 
     fn check(patterns: &[&str], expected: &[&str], errors: &[&str]) {
         let patterns: Vec<String> = patterns.iter().map(|p| p.to_string()).collect();
-        let out = frame().select("p", &patterns, |c| c.ty().is_some_and(Type::is_number), "numeric columns");
+        let out = frame().select("p", &patterns, |c| c.ty().is_some_and(FeatureType::is_number), "numeric columns");
         assert_eq!(out.picked, expected);
         let messages: Vec<String> = out.errors.iter().map(|e| e.to_string()).collect();
         assert_eq!(messages, errors);
@@ -267,13 +285,18 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_answered() {
+    fn invalid_patterns_produce_hints() {
         check(&["amt_inn"], &[], &["p: column `amt_inn` not found\n  hint: did you mean `amt_in`?"]);
         check(
             &["zip_*"],
             &[],
-            &["p: `zip_*` matches no feature column; expected numeric columns\n  hint: remove the pattern, or list the columns by name"],
+            &["p: `zip_*` matches no feature column; expected numeric columns\n  hint: remove the pattern, or list the \
+                 columns by name"],
         );
-        check(&["-age"], &[], &["p: `-age` excludes a column, but no columns are selected before it\n  hint: add \"*\" before it: [\"*\", -age]"]);
+        check(
+            &["-age"],
+            &[],
+            &["p: `-age` excludes a column, but no columns are selected before it\n  hint: add \"*\" before it: [\"*\", -age]"],
+        );
     }
 }

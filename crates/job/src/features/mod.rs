@@ -3,11 +3,11 @@
 //!
 //! This module does not read data. The caller computes the statistics and applies the operations.
 
-pub mod facts;
 pub mod frame;
 pub mod op;
 mod plan;
 mod scaling;
+pub mod statistics;
 pub(crate) mod step;
 pub(crate) mod steps;
 mod stored;
@@ -17,11 +17,11 @@ mod vectors;
 pub mod words;
 pub mod zone;
 
-pub use facts::{NotFitted, Statistic};
-pub use op::Op;
-pub use plan::{Expression, Plan, PlannedStep, Planner, Sql, plan};
-pub use step::{Learn, Learnt, Planned, Step, Takes};
+pub use op::FeatureOp;
+pub use plan::{FeaturePlan, FeaturePlanner, PlannedExpression, PlannedStep, SqlExpressionPlanner, plan_features};
+pub use statistics::{FeatureFitError, FeatureStatistic};
+pub use step::{StepAction, StepDefinition, StepFitResult, StepSyntax, UnfittedStep};
 pub use steps::STEPS;
 pub use stored::FittedStep;
 pub use supervised::TargetType;
-pub use types::{Type, float, type_name};
+pub use types::{FeatureType, canonical_float, type_name};

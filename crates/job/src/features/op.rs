@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::statistics::power::Family;
-use sheaf_learn::statistics::word_vectors::Vectors;
-use sheaf_learn::text::Analysis;
+use sheaf_learn::statistics::power::PowerTransformFamily;
+use sheaf_learn::statistics::word_vectors::WordEmbeddings;
+use sheaf_learn::text::AnalyzerConfig;
 
-use super::types::Type;
-use crate::Param;
+use super::types::FeatureType;
+use crate::JobParam;
 
 /// An operation on the columns of a row, including its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Op {
+pub enum FeatureOp {
     /// A new or replaced column from a row-wise expression.
     Sql(SqlColumn),
     /// Adds a missing-value indicator: 1 where the input is missing, and 0 otherwise.
@@ -27,15 +27,15 @@ pub enum Op {
         output: String,
     },
     /// Imputes missing values.
-    Fill(Fill),
+    Fill(FillOp),
     /// `(x − shift) · scale` in place.
-    Affine(Affine),
+    Affine(AffineOp),
     /// One-hot encodes a column in place.
-    Slots(Slots),
+    Slots(OneHotOp),
     /// Hashes several columns into one sparse column.
-    Hash(Hashed),
+    Hash(HashOp),
     /// Converts text to a bag of words in place.
-    Words(Words),
+    Words(BagOfWordsOp),
     /// Extracts a date part into a new column.
     Part {
         /// Input column of dates or timestamps.
@@ -60,23 +60,23 @@ pub enum Op {
         output: String,
     },
     /// Maps categories to numbers with a lookup table.
-    Table(Table),
+    Table(CategoryLookupOp),
     /// Replaces values with their bin indices, in place.
-    Bins(Bins),
+    Bins(BinningOp),
     /// A product of powers as a new column.
-    Product(Product),
+    Product(ProductOp),
     /// Scales each row's vector to unit norm, in place.
-    Unit(Unit),
+    Unit(NormalizeOp),
     /// Applies a power transform in place.
-    Power(Power),
+    Power(PowerTransformOp),
     /// Applies a quantile transform in place.
-    Quantiles(Quantiles),
+    Quantiles(QuantileTransformOp),
     /// Adds linear combinations of columns as new columns.
-    Project(Project),
+    Project(ProjectionOp),
     /// Renames several columns simultaneously.
     Rename(Vec<(String, String)>),
     /// Adds the mean word embedding of a text as new columns.
-    Embed(Embed),
+    Embed(EmbeddingOp),
     /// Strings of `index:value` pairs as sparse vectors, in place.
     SparseVector {
         /// The string column.
@@ -94,27 +94,27 @@ pub struct SqlColumn {
     /// The expression as written.
     pub expression: String,
     /// Values of the parameters that it uses.
-    pub params: BTreeMap<String, Param>,
+    pub params: BTreeMap<String, JobParam>,
     /// Columns that it reads.
     pub reads: Vec<String>,
     /// Type of its values.
-    pub data_type: Type,
+    pub data_type: FeatureType,
 }
 
 /// The replacement value of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Fill {
+pub struct FillOp {
     /// The column, filled in place.
     pub column: String,
     /// The value as a canonical string, so that no serialization format loses precision.
     pub value: String,
     /// Type of the filled column.
-    pub data_type: Type,
+    pub data_type: FeatureType,
 }
 
 /// `(x − shift) · scale` of one column, in f64. Missing values stay missing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Affine {
+pub struct AffineOp {
     /// The column, changed in place.
     pub column: String,
     /// Subtracted first.
@@ -126,7 +126,7 @@ pub struct Affine {
 /// One-hot encoding of a column. The indicator columns are never materialized: each row stores the index of its
 /// category, and a null has no index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Slots {
+pub struct OneHotOp {
     /// The column, encoded in place.
     pub column: String,
     /// The category at each index, as canonical strings in byte order.
@@ -134,12 +134,12 @@ pub struct Slots {
     /// The first category, if it was dropped. It is a known category but has no indicator.
     pub dropped: Option<String>,
     /// Handling of categories that were not seen in training.
-    pub unknown: Unknown,
+    pub unknown: UnknownCategoryPolicy,
 }
 
 /// Feature hashing of several columns into one sparse column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Hashed {
+pub struct HashOp {
     /// Input columns.
     pub columns: Vec<String>,
     /// Number of hash buckets, from 1 to 2²⁴.
@@ -150,34 +150,34 @@ pub struct Hashed {
 
 /// Bag-of-words encoding of a text column, with optional term weights. A null has no terms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Words {
+pub struct BagOfWordsOp {
     /// The column, encoded in place.
     pub column: String,
     /// Tokenization settings.
-    pub analysis: Analysis,
+    pub analysis: AnalyzerConfig,
     /// Mapping from terms to feature indices.
-    pub terms: Terms,
+    pub terms: TermIndex,
     /// Transformation of the raw term count, which is applied first.
-    pub count: Counted,
+    pub count: TermFrequencyMode,
     /// Weight of each vocabulary term, such as its IDF, which multiplies the transformed count. If empty, all weights
     /// are 1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub weights: Vec<f64>,
     /// Norm by which each text's vector is divided at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub norm: Option<Norm>,
+    pub norm: Option<VectorNorm>,
 }
 
 /// Embeds a text as the mean of its word vectors. An unknown word counts as a zero vector. A null, or a text without
 /// words, produces zeros.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Embed {
+pub struct EmbeddingOp {
     /// Input column.
     pub column: String,
     /// Tokenization settings.
-    pub analysis: Analysis,
+    pub analysis: AnalyzerConfig,
     /// The word vectors. They are shared because the operation is cloned for each output column.
-    pub vectors: Arc<Vectors>,
+    pub vectors: Arc<WordEmbeddings>,
     /// Output columns, one per embedding dimension.
     pub outputs: Vec<String>,
 }
@@ -185,7 +185,7 @@ pub struct Embed {
 /// The mapping from terms to feature indices.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Terms {
+pub enum TermIndex {
     /// A vocabulary in byte order. Other terms are ignored.
     Known(Vec<String>),
     /// Feature hashing, as in [`HashOp`].
@@ -200,7 +200,7 @@ pub enum Terms {
 /// The transformation applied to a term's count in a text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Counted {
+pub enum TermFrequencyMode {
     /// The count n.
     #[default]
     Times,
@@ -212,7 +212,7 @@ pub enum Counted {
 
 /// A lookup table that maps each category of a column to a number.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Table {
+pub struct CategoryLookupOp {
     /// The column, encoded in place.
     pub column: String,
     /// The categories, as canonical strings.
@@ -232,12 +232,12 @@ pub struct Table {
     pub output: Option<String>,
     /// Out-of-fold encodings for the training rows, if the encoding was fitted on the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub crossed: Option<Crossed>,
+    pub crossed: Option<CrossFitting>,
 }
 
-impl Table {
+impl CategoryLookupOp {
     /// Creates an empty lookup table, to be filled in by fitting.
-    pub fn of(column: &str) -> Self {
+    pub fn unfitted(column: &str) -> Self {
         Self {
             column: column.to_owned(),
             names: Vec::new(),
@@ -252,16 +252,16 @@ impl Table {
 }
 
 /// The random-stream purpose for assigning rows to the folds of [`CrossFitting`].
-pub const CROSSED: &str = "cross fitting";
+pub const CROSS_FITTING_PURPOSE: &str = "cross fitting";
 
 /// Cross-fitted encodings, which prevent target leakage. A training row gets the encoding fitted on the other folds, so
 /// its own target never contributes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Crossed {
+pub struct CrossFitting {
     /// Seed for assigning rows to folds by row ID.
     pub seed: u64,
     /// The encoding for the rows of each fold.
-    pub folds: Vec<Numbers>,
+    pub folds: Vec<FoldEncoding>,
     /// For a time-based split, the start times of all folds after the first, in nanoseconds since the Unix epoch. Each
     /// fold's encoding is fitted on the earlier folds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -273,7 +273,7 @@ pub struct Crossed {
 
 /// The encoded values of a lookup table for one fold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Numbers {
+pub struct FoldEncoding {
     /// The value of each category, in the order of the table's `names`.
     pub of: Vec<f64>,
     /// The value of an unseen category.
@@ -284,7 +284,7 @@ pub struct Numbers {
 
 /// Discretization of a column into bins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Bins {
+pub struct BinningOp {
     /// The column, changed in place to the number of edges at or below the value. Missing values stay missing.
     pub column: String,
     /// Bin edges in ascending order.
@@ -293,11 +293,11 @@ pub struct Bins {
 
 /// A power transform of one column. Values outside its domain become missing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Power {
+pub struct PowerTransformOp {
     /// The column, changed in place.
     pub column: String,
     /// Box-Cox or Yeo-Johnson.
-    pub family: Family,
+    pub family: PowerTransformFamily,
     /// Its exponent.
     pub lambda: f64,
     /// The value relative to which the result is computed, in order to preserve precision.
@@ -307,7 +307,7 @@ pub struct Power {
 
 /// A quantile transform, which maps values through the empirical distribution of the training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Quantiles {
+pub struct QuantileTransformOp {
     /// The column, changed in place: 0 at or below the first edge, 1 at or above the last edge, and linearly
     /// interpolated between edges.
     pub column: String,
@@ -319,7 +319,7 @@ pub struct Quantiles {
 
 /// A linear projection: centers the columns and multiplies them by a matrix.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Project {
+pub struct ProjectionOp {
     /// Input columns.
     pub columns: Vec<String>,
     /// Their means.
@@ -330,7 +330,7 @@ pub struct Project {
 
 /// A product of powers of numbers, multiplied in this order in f64.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Product {
+pub struct ProductOp {
     /// Output column.
     pub output: String,
     /// Column and exponent, at least 1.
@@ -340,17 +340,17 @@ pub struct Product {
 /// Scales the vector formed by these columns to unit norm in each row. Missing values stay missing and do not
 /// contribute to the norm. A zero vector is unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Unit {
+pub struct NormalizeOp {
     /// The columns, changed in place.
     pub columns: Vec<String>,
     /// The norm to use.
-    pub norm: Norm,
+    pub norm: VectorNorm,
 }
 
 /// A vector norm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Norm {
+pub enum VectorNorm {
     /// Sum of absolute values.
     L1,
     /// Square root of the sum of squares.
@@ -362,7 +362,7 @@ pub enum Norm {
 /// The handling of a category that was not seen in training.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Unknown {
+pub enum UnknownCategoryPolicy {
     /// All indicators are zero, and the occurrence is counted.
     #[default]
     Zero,
@@ -419,70 +419,78 @@ impl DatePart {
     }
 }
 
-impl Op {
+impl FeatureOp {
     /// Returns the input columns. For a rename, these are the old names.
     pub fn reads(&self) -> Vec<&str> {
         match self {
-            Op::Sql(sql) => names(&sql.reads),
-            Op::Hash(hashed) => names(&hashed.columns),
-            Op::Unit(unit) => names(&unit.columns),
-            Op::Product(product) => product.factors.iter().map(|(column, _)| column.as_str()).collect(),
-            Op::Indicate { column, .. } | Op::Part { column, .. } | Op::Element { column, .. } => vec![column],
-            Op::SparseVector { column, .. } => vec![column],
-            Op::Fill(fill) => vec![&fill.column],
-            Op::Affine(affine) => vec![&affine.column],
-            Op::Slots(slots) => vec![&slots.column],
-            Op::Words(words) => vec![&words.column],
-            Op::Embed(embed) => vec![&embed.column],
-            Op::Table(table) => vec![&table.column],
-            Op::Bins(bins) => vec![&bins.column],
-            Op::Power(power) => vec![&power.column],
-            Op::Quantiles(quantiles) => vec![&quantiles.column],
-            Op::Project(project) => names(&project.columns),
-            Op::Rename(renamed) => renamed.iter().map(|(old, _)| old.as_str()).collect(),
+            FeatureOp::Sql(sql) => names(&sql.reads),
+            FeatureOp::Hash(hashed) => names(&hashed.columns),
+            FeatureOp::Unit(unit) => names(&unit.columns),
+            FeatureOp::Product(product) => product.factors.iter().map(|(column, _)| column.as_str()).collect(),
+            FeatureOp::Indicate { column, .. } | FeatureOp::Part { column, .. } | FeatureOp::Element { column, .. } => {
+                vec![column]
+            }
+            FeatureOp::SparseVector { column, .. } => vec![column],
+            FeatureOp::Fill(fill) => vec![&fill.column],
+            FeatureOp::Affine(affine) => vec![&affine.column],
+            FeatureOp::Slots(slots) => vec![&slots.column],
+            FeatureOp::Words(words) => vec![&words.column],
+            FeatureOp::Embed(embed) => vec![&embed.column],
+            FeatureOp::Table(table) => vec![&table.column],
+            FeatureOp::Bins(bins) => vec![&bins.column],
+            FeatureOp::Power(power) => vec![&power.column],
+            FeatureOp::Quantiles(quantiles) => vec![&quantiles.column],
+            FeatureOp::Project(project) => names(&project.columns),
+            FeatureOp::Rename(renamed) => renamed.iter().map(|(old, _)| old.as_str()).collect(),
         }
     }
 
     /// Returns the columns that the operation creates or changes. For a rename, these are the new names.
     pub fn writes(&self) -> Vec<&str> {
         match self {
-            Op::Sql(sql) => vec![&sql.column],
-            Op::Indicate { output, .. } | Op::Part { output, .. } | Op::Element { output, .. } => vec![output],
-            Op::Hash(hashed) => vec![&hashed.output],
-            Op::Embed(embed) => names(&embed.outputs),
-            Op::Product(product) => vec![&product.output],
-            Op::Project(project) => project.outputs.iter().map(|(output, _)| output.as_str()).collect(),
-            Op::Rename(renamed) => renamed.iter().map(|(_, new)| new.as_str()).collect(),
-            Op::Table(table) => vec![table.output.as_ref().unwrap_or(&table.column)],
-            Op::Fill(_)
-            | Op::Affine(_)
-            | Op::Slots(_)
-            | Op::Words(_)
-            | Op::SparseVector { .. }
-            | Op::Bins(_)
-            | Op::Power(_)
-            | Op::Quantiles(_)
-            | Op::Unit(_) => self.reads(),
+            FeatureOp::Sql(sql) => vec![&sql.column],
+            FeatureOp::Indicate { output, .. } | FeatureOp::Part { output, .. } | FeatureOp::Element { output, .. } => {
+                vec![output]
+            }
+            FeatureOp::Hash(hashed) => vec![&hashed.output],
+            FeatureOp::Embed(embed) => names(&embed.outputs),
+            FeatureOp::Product(product) => vec![&product.output],
+            FeatureOp::Project(project) => project.outputs.iter().map(|(output, _)| output.as_str()).collect(),
+            FeatureOp::Rename(renamed) => renamed.iter().map(|(_, new)| new.as_str()).collect(),
+            FeatureOp::Table(table) => vec![table.output.as_ref().unwrap_or(&table.column)],
+            FeatureOp::Fill(_)
+            | FeatureOp::Affine(_)
+            | FeatureOp::Slots(_)
+            | FeatureOp::Words(_)
+            | FeatureOp::SparseVector { .. }
+            | FeatureOp::Bins(_)
+            | FeatureOp::Power(_)
+            | FeatureOp::Quantiles(_)
+            | FeatureOp::Unit(_) => self.reads(),
         }
     }
 
     /// Returns the type of the output columns, or `None` for a sparse encoding or a rename.
-    pub fn gives(&self) -> Option<Type> {
+    pub fn output_type(&self) -> Option<FeatureType> {
         match self {
-            Op::Sql(sql) => Some(sql.data_type),
-            Op::Fill(fill) => Some(fill.data_type),
-            Op::Indicate { .. } => Some(Type::Int(64)),
-            Op::Part { .. } | Op::Bins(_) => Some(Type::Int(32)),
-            Op::Affine(_)
-            | Op::Table(_)
-            | Op::Product(_)
-            | Op::Power(_)
-            | Op::Quantiles(_)
-            | Op::Project(_)
-            | Op::Embed(_)
-            | Op::Unit(_)
-            | Op::Element { .. } => Some(Type::Float64),
-            Op::Slots(_) | Op::Hash(_) | Op::Words(_) | Op::SparseVector { .. } | Op::Rename(_) => None,
+            FeatureOp::Sql(sql) => Some(sql.data_type),
+            FeatureOp::Fill(fill) => Some(fill.data_type),
+            FeatureOp::Indicate { .. } => Some(FeatureType::Int(64)),
+            FeatureOp::Part { .. } | FeatureOp::Bins(_) => Some(FeatureType::Int(32)),
+            FeatureOp::Affine(_)
+            | FeatureOp::Table(_)
+            | FeatureOp::Product(_)
+            | FeatureOp::Power(_)
+            | FeatureOp::Quantiles(_)
+            | FeatureOp::Project(_)
+            | FeatureOp::Embed(_)
+            | FeatureOp::Unit(_)
+            | FeatureOp::Element { .. } => Some(FeatureType::Float64),
+            FeatureOp::Slots(_)
+            | FeatureOp::Hash(_)
+            | FeatureOp::Words(_)
+            | FeatureOp::SparseVector { .. }
+            | FeatureOp::Rename(_) => None,
         }
     }
 }

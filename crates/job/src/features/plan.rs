@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::frame::{Col, Frame, Kind};
-use super::step::Planned;
+use super::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use super::step::StepAction;
 use super::steps::{self, one_hot};
 use super::supervised::TargetType;
-use super::types::Type;
-use super::vectors::taken_apart;
-use crate::{FeatureStep, Job, JobError, Param};
+use super::types::FeatureType;
+use super::vectors::plan_expansion;
+use crate::{FeatureStep, Job, JobError, JobParam};
 
 /// One planned part of a feature step, with the step's location in the job file.
 #[derive(Debug, Clone)]
@@ -19,21 +19,21 @@ pub struct PlannedStep {
     /// ID of the step in the job.
     pub id: String,
     /// Key path in the job file, such as `features[2].one_hot`.
-    pub place: String,
+    pub path: String,
     /// The operations to apply or fit.
-    pub what: Planned,
+    pub action: StepAction,
 }
 
 /// The validated feature pipeline, before fitting.
-pub struct Plan {
+pub struct FeaturePlan {
     /// Columns that features can read, with the type they are read as.
-    pub inputs: Vec<(String, Type)>,
+    pub inputs: Vec<(String, FeatureType)>,
     /// The steps in order.
     pub steps: Vec<PlannedStep>,
     /// The columns before the first step, with their roles.
-    pub roles: Vec<Col>,
+    pub roles: Vec<FeatureColumn>,
     /// The columns after the last step.
-    pub frame: Frame,
+    pub frame: FeatureSchema,
     /// Warnings raised during planning.
     pub warnings: Vec<String>,
     /// A description of the last change to each column, by column name, for display in plans.
@@ -43,26 +43,26 @@ pub struct Plan {
     pub transform_target: Option<TargetType>,
 }
 
-impl Plan {
+impl FeaturePlan {
     /// Returns whether the column is passed to the learner as a native categorical feature.
-    pub fn takes_categories(&self, column: &str) -> bool {
-        let last = self.steps.iter().find(|step| step.id == CATEGORIES && step.place == CATEGORIES);
-        last.is_some_and(|step| step.what.ops().iter().any(|op| op.writes().contains(&column)))
+    pub fn is_native_categorical(&self, column: &str) -> bool {
+        let last = self.steps.iter().find(|step| step.id == CATEGORIES && step.path == CATEGORIES);
+        last.is_some_and(|step| step.action.ops().iter().any(|op| op.writes().contains(&column)))
     }
 }
 
 /// The properties of a planned row-wise SQL expression.
-pub struct Expression {
+pub struct PlannedExpression {
     /// Columns that it reads, in the order of first appearance.
     pub reads: Vec<String>,
     /// Names of the parameters that it uses.
     pub params: Vec<String>,
     /// Type of its values.
-    pub ty: Type,
+    pub ty: FeatureType,
 }
 
 /// Plans SQL expressions. The trait keeps this crate independent of DataFusion.
-pub trait Sql {
+pub trait SqlExpressionPlanner {
     /// Plans an expression over the given columns.
     ///
     /// # Errors
@@ -71,27 +71,27 @@ pub trait Sql {
         &self,
         path: &str,
         sql: &str,
-        columns: &[(String, Type)],
-        params: &BTreeMap<String, Param>,
-    ) -> Result<Expression, JobError>;
+        columns: &[(String, FeatureType)],
+        params: &BTreeMap<String, JobParam>,
+    ) -> Result<PlannedExpression, JobError>;
 }
 
 /// The state of feature planning, which each step updates in turn.
-pub struct Planner<'a> {
+pub struct FeaturePlanner<'a> {
     /// The job.
     pub job: &'a Job,
     /// Plans expressions.
-    pub sql: &'a dyn Sql,
+    pub sql: &'a dyn SqlExpressionPlanner,
     /// The schema at the current step.
-    pub frame: Frame,
+    pub frame: FeatureSchema,
     /// Key path of the current step, such as `features[2].one_hot`.
-    pub place: String,
+    pub step_path: String,
     /// Errors found so far.
     pub errors: Vec<JobError>,
     warnings: Vec<String>,
     notes: BTreeMap<String, String>,
     /// Set when an error has left a column's type unknown. Follow-up errors are then suppressed.
-    pub broken: bool,
+    pub schema_unknown: bool,
     /// See [`FeaturePlan::transform_target`].
     pub(super) transform_target: Option<TargetType>,
 }
@@ -101,30 +101,35 @@ pub struct Planner<'a> {
 ///
 /// # Errors
 /// Returns all errors, each with its key path in the job file.
-pub fn plan(job: &Job, frame: Frame, errors: Vec<JobError>, sql: &dyn Sql) -> Result<Plan, Vec<JobError>> {
+pub fn plan_features(
+    job: &Job,
+    frame: FeatureSchema,
+    errors: Vec<JobError>,
+    sql: &dyn SqlExpressionPlanner,
+) -> Result<FeaturePlan, Vec<JobError>> {
     let (inputs, roles) = (frame.inputs(), frame.cols.clone());
-    let mut planner = Planner {
+    let mut planner = FeaturePlanner {
         job,
         sql,
         frame,
-        place: String::new(),
+        step_path: String::new(),
         errors,
         warnings: Vec::new(),
         notes: BTreeMap::new(),
-        broken: false,
+        schema_unknown: false,
         transform_target: None,
     };
     let mut steps = Vec::new();
     for (i, step) in job.features.iter().enumerate() {
-        planner.step(i, step, &mut steps);
+        planner.plan_step(i, step, &mut steps);
     }
-    planner.vectors(&mut steps);
-    planner.categories(&mut steps);
-    planner.left_over();
+    planner.expand_vectors(&mut steps);
+    planner.encode_native_categories(&mut steps);
+    planner.validate_final_features();
     if !planner.errors.is_empty() {
         return Err(planner.errors);
     }
-    Ok(Plan {
+    Ok(FeaturePlan {
         inputs,
         steps,
         roles,
@@ -135,41 +140,47 @@ pub fn plan(job: &Job, frame: Frame, errors: Vec<JobError>, sql: &dyn Sql) -> Re
     })
 }
 
-impl Planner<'_> {
-    fn step(&mut self, index: usize, step: &FeatureStep, out: &mut Vec<PlannedStep>) {
-        self.place = format!("features[{index}].{}", step.name);
+impl FeaturePlanner<'_> {
+    fn plan_step(&mut self, index: usize, step: &FeatureStep, out: &mut Vec<PlannedStep>) {
+        self.step_path = format!("features[{index}].{}", step.name);
         let planned = match steps::STEPS.iter().find(|row| row.name == step.name) {
             Some(row) => (row.plan)(&step.args, self).map_err(|e| e.to_string()),
             None => Err(format!("unknown feature step `{}`", step.name)),
         };
         match planned {
             Ok(planned) => {
-                let step = |what| PlannedStep { id: step.id.clone(), place: self.place.clone(), what };
+                let step = |what| PlannedStep { id: step.id.clone(), path: self.step_path.clone(), action: what };
                 out.extend(planned.into_iter().map(step));
             }
             Err(message) => {
-                self.errors.push(JobError::at(&self.place, message).hint("run `sheaf steps` to list the available steps"));
-                self.broken = true;
+                self.errors.push(JobError::at(&self.step_path, message).hint("run `sheaf steps` to list the available steps"));
+                self.schema_unknown = true;
             }
         }
     }
 
     /// Records an error at a key of the current step.
     pub fn error(&mut self, key: &str, message: impl Into<String>, hint: impl Into<String>) {
-        self.errors.push(JobError::at(format!("{}.{key}", self.place), message).hint(hint));
+        self.errors.push(JobError::at(format!("{}.{key}", self.step_path), message).hint(hint));
     }
 
     /// Resolves patterns to numeric columns. Wildcards skip columns that are declared categorical.
-    pub fn numbers(&mut self, columns: &[String]) -> Vec<String> {
-        let wild = |c: &Col| c.ty().is_some_and(Type::is_number) && !c.categorical;
-        self.select(columns, wild, |c| c.ty().is_some_and(Type::is_numeric_feature), "numeric columns", false)
+    pub fn select_numeric(&mut self, columns: &[String]) -> Vec<String> {
+        let matches_wildcard = |c: &FeatureColumn| c.ty().is_some_and(FeatureType::is_number) && !c.categorical;
+        self.select(columns, matches_wildcard, |c| c.ty().is_some_and(FeatureType::is_numeric_feature), "numeric columns", false)
     }
 
     /// Resolves patterns to categorical columns. Wildcards match strings, booleans and columns that are declared
     /// categorical. See [`FeaturePlanner::select`] for `allow_roles`.
-    pub fn categories_of(&mut self, columns: &[String], roles: bool) -> Vec<String> {
-        let wild = |c: &Col| c.categorical || matches!(c.ty(), Some(Type::Text | Type::Bool));
-        self.select(columns, wild, |c| c.ty().is_some_and(Type::is_category), "string, boolean, integer or date columns", roles)
+    pub fn select_categorical(&mut self, columns: &[String], allow_roles: bool) -> Vec<String> {
+        let matches_wildcard = |c: &FeatureColumn| c.categorical || matches!(c.ty(), Some(FeatureType::Text | FeatureType::Bool));
+        self.select(
+            columns,
+            matches_wildcard,
+            |c| c.ty().is_some_and(FeatureType::is_category),
+            "string, boolean, integer or date columns",
+            allow_roles,
+        )
     }
 
     /// Resolves patterns to column names. Wildcards match the features that satisfy `matches_wildcard`, and every
@@ -179,49 +190,56 @@ impl Planner<'_> {
     pub fn select(
         &mut self,
         patterns: &[String],
-        wild: impl Fn(&Col) -> bool,
-        fits: impl Fn(&Col) -> bool + Copy,
-        takes: &str,
-        roles: bool,
+        matches_wildcard: impl Fn(&FeatureColumn) -> bool,
+        is_supported: impl Fn(&FeatureColumn) -> bool + Copy,
+        expected: &str,
+        allow_roles: bool,
     ) -> Vec<String> {
-        let path = format!("{}.columns", self.place);
-        let mut selected = self.frame.select(&path, patterns, wild, takes);
-        if !self.broken {
+        let path = format!("{}.columns", self.step_path);
+        let mut selected = self.frame.select(&path, patterns, matches_wildcard, expected);
+        if !self.schema_unknown {
             self.errors.append(&mut selected.errors);
         }
-        selected.picked.retain(|name| self.check(&path, name, fits, takes, roles));
+        selected.picked.retain(|name| self.validate_column(&path, name, is_supported, expected, allow_roles));
         selected.picked
     }
 
     /// Returns whether a column exists and is valid input for the step. Records an error otherwise.
-    pub fn check(&mut self, path: &str, name: &str, fits: impl Fn(&Col) -> bool, takes: &str, roles: bool) -> bool {
+    pub fn validate_column(
+        &mut self,
+        path: &str,
+        name: &str,
+        is_supported: impl Fn(&FeatureColumn) -> bool,
+        expected: &str,
+        allow_roles: bool,
+    ) -> bool {
         let Some(col) = self.frame.get(name) else {
-            if !self.broken {
-                self.errors.push(self.frame.unknown(path, name));
+            if !self.schema_unknown {
+                self.errors.push(self.frame.unknown_column_error(path, name));
             }
             return false;
         };
         let error = match &col.role {
-            Some(role) if !roles || role == "target" => {
+            Some(role) if !allow_roles || role == "target" => {
                 let message = format!("column `{name}` has the role {role} and cannot be used as a feature");
                 let hint = "list only feature columns, or derive a new column from it in a sql step";
                 Some(JobError::at(path, message).hint(hint))
             }
-            _ if fits(col) => None,
+            _ if is_supported(col) => None,
             _ => {
-                let message = format!("column `{name}` is {}, but this step requires {takes}", col.kind.name());
+                let message = format!("column `{name}` is {}, but this step requires {expected}", col.kind.name());
                 Some(JobError::at(path, message).hint("remove it from the step, or cast it in an earlier sql step"))
             }
         };
-        let fine = error.is_none();
+        let is_valid = error.is_none();
         self.errors.extend(error);
-        fine
+        is_valid
     }
 
     /// Adds a new output column. Records an error if the name is taken.
-    pub fn add(&mut self, col: Col) {
+    pub fn add(&mut self, col: FeatureColumn) {
         if self.frame.get(&col.name).is_some() {
-            let error = JobError::at(&self.place, format!("output column `{}` already exists", col.name));
+            let error = JobError::at(&self.step_path, format!("output column `{}` already exists", col.name));
             self.errors.push(error.hint("rename or drop the existing column first"));
         } else {
             self.frame.put(col);
@@ -229,7 +247,7 @@ impl Planner<'_> {
     }
 
     /// Records that a column is transformed in place into `kind`, and marks it as a feature.
-    pub fn replace(&mut self, name: &str, kind: Kind) {
+    pub fn replace(&mut self, name: &str, kind: FeatureColumnKind) {
         if let Some(col) = self.frame.get_mut(name) {
             col.kind = kind;
             col.feature = true;
@@ -237,7 +255,7 @@ impl Planner<'_> {
     }
 
     /// Like [`Self::replace`], but also clears the column's `categorical` flag, because the categories are now encoded.
-    pub fn encode(&mut self, name: &str, kind: Kind) {
+    pub fn encode(&mut self, name: &str, kind: FeatureColumnKind) {
         self.replace(name, kind);
         if let Some(col) = self.frame.get_mut(name) {
             col.categorical = false;
@@ -250,53 +268,60 @@ impl Planner<'_> {
             && col.role.is_none()
         {
             col.feature = false;
-            self.note(name, format!("read by {}", self.place));
+            self.note(name, format!("read by {}", self.step_path));
         }
     }
 
     /// Records the latest change to a column, for display in plans.
-    pub fn note(&mut self, name: &str, words: String) {
-        self.notes.insert(name.to_string(), words);
+    pub fn note(&mut self, name: &str, description: String) {
+        self.notes.insert(name.to_string(), description);
     }
 
     /// Expands each remaining vector feature into one column per element.
-    fn vectors(&mut self, out: &mut Vec<PlannedStep>) {
-        let left = self.frame.features().filter(|col| col.ty() == Some(Type::Vector)).map(|col| col.name.clone());
-        for column in left.collect::<Vec<_>>() {
-            let step = |what| PlannedStep { id: VECTORS.into(), place: VECTORS.into(), what };
-            out.extend(taken_apart(&column).map(step));
+    fn expand_vectors(&mut self, out: &mut Vec<PlannedStep>) {
+        let remaining = self.frame.features().filter(|col| col.ty() == Some(FeatureType::Vector)).map(|col| col.name.clone());
+        for column in remaining.collect::<Vec<_>>() {
+            let step = |what| PlannedStep { id: VECTORS.into(), path: VECTORS.into(), action: what };
+            out.extend(plan_expansion(&column).map(step));
         }
     }
 
     /// Encodes the remaining string and categorical features as category indices, if the learner supports categorical
     /// features natively.
-    fn categories(&mut self, out: &mut Vec<PlannedStep>) {
-        let taken = self.job.train.as_ref().is_some_and(|train| takes_text(&train.algorithm));
-        let left = |c: &&Col| c.categorical || c.ty() == Some(Type::Text);
-        let columns: Vec<String> = self.frame.features().filter(left).map(|c| c.name.clone()).collect();
-        if !taken || columns.is_empty() {
+    fn encode_native_categories(&mut self, out: &mut Vec<PlannedStep>) {
+        let supported = self.job.train.as_ref().is_some_and(|train| supports_string_features(&train.algorithm));
+        let is_categorical = |c: &&FeatureColumn| c.categorical || c.ty() == Some(FeatureType::Text);
+        let columns: Vec<String> = self.frame.features().filter(is_categorical).map(|c| c.name.clone()).collect();
+        if !supported || columns.is_empty() {
             return;
         }
         for name in &columns {
-            self.encode(name, Kind::Slots);
+            self.encode(name, FeatureColumnKind::Slots);
         }
-        out.push(PlannedStep { id: CATEGORIES.into(), place: CATEGORIES.into(), what: one_hot::as_learnt(CATEGORIES, columns) });
+        out.push(PlannedStep {
+            id: CATEGORIES.into(),
+            path: CATEGORIES.into(),
+            action: one_hot::plan_native_categories(CATEGORIES, columns),
+        });
     }
 
     /// Records errors for features that the learner cannot use, and warnings for suspicious ones.
-    fn left_over(&mut self) {
+    fn validate_final_features(&mut self) {
         let Some(train) = &self.job.train else { return };
-        if self.broken {
+        if self.schema_unknown {
             return;
         }
         let mut errors = Vec::new();
         for col in self.frame.features() {
-            errors.extend(unfit(col, &train.algorithm));
-            self.warnings.extend(suspect(col));
+            errors.extend(unsupported_feature_error(col, &train.algorithm));
+            self.warnings.extend(feature_warning(col));
         }
         if self.frame.features().next().is_none() && self.errors.is_empty() {
             let error = JobError::at("features", "no feature column is left");
-            errors.push(error.hint("columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode free text with tf_idf"));
+            errors.push(error.hint(
+                "columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode \
+                 free text with tf_idf",
+            ));
         }
         self.errors.append(&mut errors);
     }
@@ -309,12 +334,16 @@ const CATEGORIES: &str = "categories";
 const VECTORS: &str = "vectors";
 
 /// Returns an error if a column cannot be used as a feature.
-fn unfit(col: &Col, algorithm: &str) -> Option<JobError> {
+fn unsupported_feature_error(col: &FeatureColumn, algorithm: &str) -> Option<JobError> {
     let remedy = match &col.kind {
-        Kind::Plain(Type::Text) => "encode it with one_hot or hash, list it in columns.ignore, or drop it",
-        Kind::Plain(Type::Date | Type::Timestamp) => "extract features from it with date_parts, list it in columns.ignore, or drop it",
-        Kind::Plain(_) if col.categorical => "its integers are category codes: encode it with one_hot or hash, or drop it",
-        Kind::Other(_) => "list it in columns.ignore, or cast it in `prepare`",
+        FeatureColumnKind::Plain(FeatureType::Text) => "encode it with one_hot or hash, list it in columns.ignore, or drop it",
+        FeatureColumnKind::Plain(FeatureType::Date | FeatureType::Timestamp) => {
+            "extract features from it with date_parts, list it in columns.ignore, or drop it"
+        }
+        FeatureColumnKind::Plain(_) if col.categorical => {
+            "its integers are category codes: encode it with one_hot or hash, or drop it"
+        }
+        FeatureColumnKind::Other(_) => "list it in columns.ignore, or cast it in `prepare`",
         _ => return None,
     };
     let what = if col.categorical { "categorical".to_string() } else { col.kind.name() };
@@ -322,14 +351,15 @@ fn unfit(col: &Col, algorithm: &str) -> Option<JobError> {
 }
 
 /// Returns a warning if a feature is valid but probably a mistake.
-fn suspect(col: &Col) -> Option<String> {
+fn feature_warning(col: &FeatureColumn) -> Option<String> {
     let name = &col.name;
     match col.ty()? {
-        Type::Decimal(digits, _) if digits > 15 => {
+        FeatureType::Decimal(digits, _) if digits > 15 => {
             Some(format!("column `{name}` is {}: as a feature it retains only 15 significant digits", col.kind.name()))
         }
         ty if ty.is_integer() && looks_like_id(name) => Some(format!(
-            "feature `{name}` looks like an identifier; list it in columns.key, columns.ignore or columns.categorical if it is one"
+            "feature `{name}` looks like an identifier; list it in columns.key, columns.ignore or columns.categorical if \
+             it is one"
         )),
         _ => None,
     }
@@ -341,6 +371,6 @@ fn looks_like_id(name: &str) -> bool {
 }
 
 /// Returns whether an algorithm supports string columns natively.
-fn takes_text(algorithm: &str) -> bool {
-    sheaf_learn::registry::learner(algorithm).is_ok_and(|entry| entry.takes_text)
+fn supports_string_features(algorithm: &str) -> bool {
+    sheaf_learn::registry::learner(algorithm).is_ok_and(|entry| entry.accepts_categories)
 }

@@ -8,192 +8,196 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sheaf_learn::parameter::{Param, Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
 
-use super::facts::{Facts, NotFitted, Statistic};
-use super::frame::Col;
-use super::op::Op;
-use super::plan::Planner;
+use super::frame::FeatureColumn;
+use super::op::FeatureOp;
+use super::plan::FeaturePlanner;
+use super::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 
 /// The definition of a kind of feature step: its syntax in job files and its planning function.
 #[derive(Debug)]
-pub struct Step {
+pub struct StepDefinition {
     /// Name in job files.
     pub name: &'static str,
     /// User-facing description.
     pub doc: &'static str,
     /// The form of the step's arguments.
-    pub takes: Takes,
+    pub syntax: StepSyntax,
     /// Names that other tools use for this step. They are accepted with a note.
-    pub same: &'static [&'static str],
+    pub aliases: &'static [&'static str],
     /// Applies the step to the schema and records all errors. This is [`plan_arguments`] for the step's argument type.
-    pub plan: fn(&Value, &mut Planner<'_>) -> Result<Vec<Planned>, serde_json::Error>,
+    pub plan: fn(&Value, &mut FeaturePlanner<'_>) -> Result<Vec<StepAction>, serde_json::Error>,
 }
 
 /// The form of a step's arguments in a job file.
 #[derive(Debug)]
-pub enum Takes {
+pub enum StepSyntax {
     /// Named parameters, starting with `columns`. If no other parameter is required, the columns may be given without
     /// the key. The function validates the parsed arguments and converts them to the form stored in the job. Most steps
     /// use [`store_unchanged`].
-    Keys(&'static [Param], fn(Written) -> Result<Value, Refusal>),
+    Keys(&'static [ParameterSpec], fn(ParsedArguments) -> Result<Value, ArgumentError>),
     /// A map from output column names to SQL expressions.
     Expressions,
     /// A map from old column names to new ones.
-    Names,
+    Renames,
 }
 
 /// A step's arguments after range validation. An omitted parameter has its default value, or null.
-pub type Written = Map<String, Value>;
+pub type ParsedArguments = Map<String, Value>;
 
 /// An invalid combination of arguments: the offending key, the message and the hint.
-pub type Refusal = (&'static str, &'static str, &'static str);
+pub type ArgumentError = (&'static str, &'static str, &'static str);
 
 /// The `columns` parameter, which is the first parameter of each step.
-pub const COLUMNS: Param = row("columns", Range::Columns, Unsaid::Needed, "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column").same(&[
-    "column",
-    "cols",
-    "input_col",
-    "input_cols",
-    "input",
-    "features",
-]);
+pub const COLUMNS: ParameterSpec = parameter_row(
+    "columns",
+    ParameterRange::Columns,
+    ParameterDefault::Required,
+    "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column",
+)
+.with_aliases(&["column", "cols", "input_col", "input_cols", "input", "features"]);
 
 /// Stores the parsed arguments in the job without further validation.
 ///
 /// # Errors
 /// Never fails.
-pub fn as_written(written: Written) -> Result<Value, Refusal> {
-    Ok(Value::Object(written))
+pub fn store_unchanged(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    Ok(Value::Object(args))
 }
 
 /// The typed arguments of a feature step.
-pub trait Arguments: DeserializeOwned {
+pub trait StepArguments: DeserializeOwned {
     /// Resolves the step's columns, updates the schema and records all errors.
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned>;
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction>;
 }
 
 /// Implements [`StepDefinition::plan`] for the argument type `A`.
 ///
 /// # Errors
 /// Fails if the arguments cannot be deserialized as `A`.
-pub fn planned<A: Arguments>(args: &Value, planner: &mut Planner<'_>) -> Result<Vec<Planned>, serde_json::Error> {
+pub fn plan_arguments<A: StepArguments>(
+    args: &Value,
+    planner: &mut FeaturePlanner<'_>,
+) -> Result<Vec<StepAction>, serde_json::Error> {
     Ok(A::deserialize(args)?.plan(planner))
 }
 
 /// Arguments of steps whose only parameter is `columns`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Columns {
+pub(super) struct ColumnsArgs {
     pub columns: Vec<String>,
 }
 
 /// One planned part of a feature step.
 #[derive(Debug, Clone)]
-pub enum Planned {
+pub enum StepAction {
     /// Operations that need no fitting.
-    Ready(Vec<Op>),
+    Ready(Vec<FeatureOp>),
     /// Operations whose constants are fitted on the training rows.
-    Learn(Learn),
+    Fit(UnfittedStep),
 }
 
-impl Planned {
+impl StepAction {
     /// Creates an action from operations with placeholder constants. `fit` fills in each operation from the statistic
     /// of `columns`.
-    pub fn learn(
+    pub fn fit_constants(
         label: impl Into<String>,
-        statistic: Statistic,
+        statistic: FeatureStatistic,
         columns: Vec<String>,
-        ops: Vec<Op>,
-        fit: impl Fn(&mut Op, &mut Facts<'_>) -> Result<(), NotFitted> + Send + Sync + 'static,
+        ops: Vec<FeatureOp>,
+        fit: impl Fn(&mut FeatureOp, &mut StepStatistics<'_>) -> Result<(), FeatureFitError> + Send + Sync + 'static,
     ) -> Self {
-        Planned::Learn(Learn { label: label.into(), statistic, columns, ops, fit: Arc::new(fit), change: None })
+        StepAction::Fit(UnfittedStep { label: label.into(), statistic, columns, ops, fit: Arc::new(fit), change: None })
     }
 
     /// Creates an action whose output columns depend on the statistic of `columns`. The schema is unchanged until the
     /// action is fitted.
-    pub fn change(
+    pub fn fit_schema(
         label: impl Into<String>,
-        statistic: Statistic,
+        statistic: FeatureStatistic,
         columns: Vec<String>,
-        change: impl Fn(&mut Facts<'_>) -> Result<Change, NotFitted> + Send + Sync + 'static,
+        change: impl Fn(&mut StepStatistics<'_>) -> Result<FeatureSetChange, FeatureFitError> + Send + Sync + 'static,
     ) -> Self {
-        let fit: Arc<Fit> = Arc::new(|_, _| Ok(()));
-        let (label, change) = (label.into(), Some(Arc::new(change) as Arc<Changed>));
-        Planned::Learn(Learn { label, statistic, columns, ops: Vec::new(), fit, change })
+        let fit: Arc<FitFn> = Arc::new(|_, _| Ok(()));
+        let (label, change) = (label.into(), Some(Arc::new(change) as Arc<SchemaChangeFn>));
+        StepAction::Fit(UnfittedStep { label, statistic, columns, ops: Vec::new(), fit, change })
     }
 
     /// Returns the operations. Those that are not fitted yet have placeholder constants.
-    pub fn ops(&self) -> &[Op] {
+    pub fn ops(&self) -> &[FeatureOp] {
         match self {
-            Planned::Ready(ops) => ops,
-            Planned::Learn(learn) => &learn.ops,
+            StepAction::Ready(ops) => ops,
+            StepAction::Fit(learn) => &learn.ops,
         }
     }
 }
 
 /// Fills in the constants of an operation.
-type Fit = dyn Fn(&mut Op, &mut Facts<'_>) -> Result<(), NotFitted> + Send + Sync;
+type FitFn = dyn Fn(&mut FeatureOp, &mut StepStatistics<'_>) -> Result<(), FeatureFitError> + Send + Sync;
 
 /// Computes a data-dependent change to the feature set.
-type Changed = dyn Fn(&mut Facts<'_>) -> Result<Change, NotFitted> + Send + Sync;
+type SchemaChangeFn = dyn Fn(&mut StepStatistics<'_>) -> Result<FeatureSetChange, FeatureFitError> + Send + Sync;
 
 /// A data-dependent change to the feature set.
 #[derive(Debug, Default)]
-pub struct Change {
+pub struct FeatureSetChange {
     /// Operations that create the new features.
-    pub ops: Vec<Op>,
+    pub ops: Vec<FeatureOp>,
     /// Columns to remove from the feature set.
-    pub left_out: Vec<String>,
+    pub excluded: Vec<String>,
 }
 
 /// The result of fitting a step.
 #[derive(Debug)]
-pub struct Learnt {
+pub struct StepFitResult {
     /// The operations, with their fitted constants.
-    pub ops: Vec<Op>,
+    pub ops: Vec<FeatureOp>,
     /// New feature columns that were not known during planning.
-    pub made: Vec<Col>,
+    pub added: Vec<FeatureColumn>,
     /// Columns to remove from the feature set.
-    pub left_out: Vec<String>,
+    pub excluded: Vec<String>,
     /// Warnings raised while fitting.
     pub warnings: Vec<String>,
 }
 
 /// Operations whose constants come from a statistic of the training rows.
 #[derive(Clone)]
-pub struct Learn {
+pub struct UnfittedStep {
     /// Label for progress output, such as `impute (median)`.
     pub label: String,
     /// The statistic to compute.
-    pub statistic: Statistic,
+    pub statistic: FeatureStatistic,
     /// The columns to compute it for.
     pub columns: Vec<String>,
     /// The operations, with placeholder constants.
-    pub ops: Vec<Op>,
-    fit: Arc<Fit>,
-    change: Option<Arc<Changed>>,
+    pub ops: Vec<FeatureOp>,
+    fit: Arc<FitFn>,
+    change: Option<Arc<SchemaChangeFn>>,
 }
 
-impl fmt::Debug for Learn {
+impl fmt::Debug for UnfittedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("UnfittedStep").field("label", &self.label).field("ops", &self.ops).finish_non_exhaustive()
     }
 }
 
-impl Learn {
+impl UnfittedStep {
     /// Fits the step from the computed statistic.
     ///
     /// # Errors
     /// Fails if a column's values are unsuitable for the step.
-    pub fn fit(&self, place: &str, result: Value) -> Result<Learnt, NotFitted> {
-        let mut facts = Facts::read(place, &self.statistic, result)?;
+    pub fn fit(&self, place: &str, result: Value) -> Result<StepFitResult, FeatureFitError> {
+        let mut facts = StepStatistics::read(place, &self.statistic, result)?;
         let mut ops = self.ops.clone();
         ops.iter_mut().try_for_each(|op| (self.fit)(op, &mut facts))?;
-        let change = self.change.as_ref().map_or_else(|| Ok(Change::default()), |change| change(&mut facts))?;
-        let column = |op: &Op| op.writes().into_iter().zip(op.gives()).map(|(name, ty)| Col::plain(name, ty)).collect::<Vec<_>>();
+        let change = self.change.as_ref().map_or_else(|| Ok(FeatureSetChange::default()), |change| change(&mut facts))?;
+        let column = |op: &FeatureOp| {
+            op.writes().into_iter().zip(op.output_type()).map(|(name, ty)| FeatureColumn::plain(name, ty)).collect::<Vec<_>>()
+        };
         let made = change.ops.iter().flat_map(column).collect();
         ops.extend(change.ops);
-        Ok(Learnt { ops, made, left_out: change.left_out, warnings: facts.warnings })
+        Ok(StepFitResult { ops, added: made, excluded: change.excluded, warnings: facts.warnings })
     }
 }

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::op::{Affine, DatePart, Fill, Hashed, Op, Slots, SqlColumn};
-use super::types::Type;
+use super::op::{AffineOp, DatePart, FeatureOp, FillOp, HashOp, OneHotOp, SqlColumn};
+use super::types::FeatureType;
 
 /// A feature step with all of its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -15,14 +15,14 @@ pub struct FittedStep {
     /// Key path in the job file, such as `features[2].one_hot`. Used in messages.
     pub place: String,
     /// The step's operations, in order.
-    pub ops: Vec<Op>,
+    pub ops: Vec<FeatureOp>,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
-    Now { id: String, place: String, ops: Vec<Op> },
-    Format1 { id: String, place: String, fitted: Fitted },
+    Now { id: String, place: String, ops: Vec<FeatureOp> },
+    Format1 { id: String, place: String, fitted: Format1Step },
 }
 
 impl From<Stored> for FittedStep {
@@ -37,55 +37,55 @@ impl From<Stored> for FittedStep {
 /// The kinds of fitted step in model format 1.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Fitted {
+enum Format1Step {
     Sql(SqlColumn),
-    Impute { fills: Vec<Filled> },
-    Affine { columns: Vec<Affine> },
-    OneHot { columns: Vec<Slots> },
-    Hash(Hashed),
+    Impute { fills: Vec<Format1Fill> },
+    Affine { columns: Vec<AffineOp> },
+    OneHot { columns: Vec<OneHotOp> },
+    Hash(HashOp),
     DateParts { columns: Vec<String>, parts: Vec<DatePart> },
     Drop {},
     Rename { names: Vec<(String, String)> },
 }
 
 #[derive(Deserialize)]
-struct Filled {
+struct Format1Fill {
     column: String,
     value: String,
-    data_type: Type,
+    data_type: FeatureType,
     indicator: Option<String>,
 }
 
-impl Filled {
-    fn ops(self) -> impl Iterator<Item = Op> {
-        let indicate = self.indicator.map(|output| Op::Indicate { column: self.column.clone(), output });
-        let fill = Fill { column: self.column, value: self.value, data_type: self.data_type };
-        indicate.into_iter().chain([Op::Fill(fill)])
+impl Format1Fill {
+    fn ops(self) -> impl Iterator<Item = FeatureOp> {
+        let indicate = self.indicator.map(|output| FeatureOp::Indicate { column: self.column.clone(), output });
+        let fill = FillOp { column: self.column, value: self.value, data_type: self.data_type };
+        indicate.into_iter().chain([FeatureOp::Fill(fill)])
     }
 }
 
-impl Fitted {
-    fn ops(self) -> Vec<Op> {
+impl Format1Step {
+    fn ops(self) -> Vec<FeatureOp> {
         match self {
-            Fitted::Sql(sql) => vec![Op::Sql(sql)],
-            Fitted::Impute { fills } => fills.into_iter().flat_map(Filled::ops).collect(),
-            Fitted::Affine { columns } => columns.into_iter().map(Op::Affine).collect(),
-            Fitted::OneHot { columns } => columns.into_iter().map(Op::Slots).collect(),
-            Fitted::Hash(hashed) => vec![Op::Hash(hashed)],
-            Fitted::DateParts { columns, parts } => date_parts(&columns, &parts, None),
-            Fitted::Drop {} => Vec::new(),
-            Fitted::Rename { names } => vec![Op::Rename(names)],
+            Format1Step::Sql(sql) => vec![FeatureOp::Sql(sql)],
+            Format1Step::Impute { fills } => fills.into_iter().flat_map(Format1Fill::ops).collect(),
+            Format1Step::Affine { columns } => columns.into_iter().map(FeatureOp::Affine).collect(),
+            Format1Step::OneHot { columns } => columns.into_iter().map(FeatureOp::Slots).collect(),
+            Format1Step::Hash(hashed) => vec![FeatureOp::Hash(hashed)],
+            Format1Step::DateParts { columns, parts } => date_parts(&columns, &parts, None),
+            Format1Step::Drop {} => Vec::new(),
+            Format1Step::Rename { names } => vec![FeatureOp::Rename(names)],
         }
     }
 }
 
 /// Returns one operation for each column and date part, with the output name `<column>_<part>`.
-pub(super) fn date_parts(columns: &[String], parts: &[DatePart], zone: Option<&str>) -> Vec<Op> {
-    let of = |column: &String, part: DatePart| Op::Part {
+pub(super) fn date_parts(columns: &[String], parts: &[DatePart], zone: Option<&str>) -> Vec<FeatureOp> {
+    let extract = |column: &String, part: DatePart| FeatureOp::Part {
         column: column.clone(),
         part,
         zone: zone.map(str::to_owned),
         output: format!("{column}_{}", part.name()),
     };
-    columns.iter().flat_map(|column| parts.iter().map(move |part| of(column, *part))).collect()
+    columns.iter().flat_map(|column| parts.iter().map(move |part| extract(column, *part))).collect()
 }

@@ -4,11 +4,11 @@
 //! the first supervised step determines it, and the steps after it read the target in the same way.
 
 use sheaf_learn::registry;
-use sheaf_learn::task::Task;
+use sheaf_learn::task::PredictionTask;
 
-use super::frame::Col;
-use super::plan::Planner;
-use super::types::Type;
+use super::frame::FeatureColumn;
+use super::plan::FeaturePlanner;
+use super::types::FeatureType;
 use crate::Job;
 
 /// The type that supervised steps read the target column as.
@@ -22,7 +22,7 @@ pub enum TargetType {
     Multiclass,
 }
 
-impl Planner<'_> {
+impl FeaturePlanner<'_> {
     /// Returns how a supervised step reads the target, or records an error at the step's `key` and returns `None`.
     ///
     /// In a transform job, `preferred` applies unless the job or an earlier step implies another type.
@@ -35,9 +35,9 @@ impl Planner<'_> {
         if let Some(train) = &job.train {
             // An unknown algorithm is reported with the `train` section.
             return match registry::task(&train.algorithm, &train.params)? {
-                Task::Multiclass => Some(TargetType::Multiclass),
-                Task::Binary | Task::Anomaly => Some(TargetType::Binary),
-                task if task.facts().learns_target => Some(TargetType::Numbers),
+                PredictionTask::Multiclass => Some(TargetType::Multiclass),
+                PredictionTask::Binary | PredictionTask::Anomaly => Some(TargetType::Binary),
+                task if task.info().is_supervised => Some(TargetType::Numbers),
                 _ => {
                     let message = format!("this step needs a target, and {} does not use one", train.algorithm);
                     self.error(key, message, "remove the step, or run it in a separate job without `train`");
@@ -47,7 +47,7 @@ impl Planner<'_> {
         }
         // An unknown column is reported with the `columns` section.
         let column = self.frame.get(name)?;
-        if !column.ty().is_some_and(|ty| ty.is_numeric_feature() || ty == Type::Text) {
+        if !column.ty().is_some_and(|ty| ty.is_numeric_feature() || ty == FeatureType::Text) {
             let message = format!("target `{name}` has type {}; it must be numeric, boolean or string", column.kind.name());
             self.error(key, message, "cast it in `prepare`, or name another column");
             return None;
@@ -63,10 +63,10 @@ impl Planner<'_> {
 }
 
 /// Returns the type that the column's data type or `columns.positive` implies, if any.
-fn implied_type(job: &Job, target: &Col) -> Option<TargetType> {
-    if job.columns.positive.is_some() || target.ty() == Some(Type::Bool) {
+fn implied_type(job: &Job, target: &FeatureColumn) -> Option<TargetType> {
+    if job.columns.positive.is_some() || target.ty() == Some(FeatureType::Bool) {
         Some(TargetType::Binary)
-    } else if target.ty() == Some(Type::Text) {
+    } else if target.ty() == Some(FeatureType::Text) {
         Some(TargetType::Multiclass)
     } else {
         None

@@ -1,56 +1,61 @@
 //! Tokenization settings shared by the text feature steps: token pattern, n-grams and stop words.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Param, Range, Unsaid, row};
-use sheaf_learn::text::{Analysis, Analyzer, LONGEST};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use sheaf_learn::text::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer};
 
-use super::frame::Col;
-use super::op::{Counted, Norm, Op, Terms, Words};
-use super::plan::Planner;
-use super::types::Type;
+use super::frame::FeatureColumn;
+use super::op::{BagOfWordsOp, FeatureOp, TermFrequencyMode, TermIndex, VectorNorm};
+use super::plan::FeaturePlanner;
+use super::types::FeatureType;
 
-pub(super) const LOWERCASE: Param = row("lowercase", Range::Flag, Unsaid::Is("true"), "convert text to lower case before tokenizing");
-pub(super) const PATTERN: Param = row(
+pub(super) const LOWERCASE: ParameterSpec = parameter_row(
+    "lowercase",
+    ParameterRange::Boolean,
+    ParameterDefault::Fixed("true"),
+    "convert text to lower case before tokenizing",
+);
+pub(super) const PATTERN: ParameterSpec = parameter_row(
     "pattern",
-    Range::Text("a regular expression"),
-    Unsaid::Depends("Unicode word boundaries (UAX 29)"),
+    ParameterRange::Text("a regular expression"),
+    ParameterDefault::Depends("Unicode word boundaries (UAX 29)"),
     r"the pattern that matches a token; if it has a capture group, the first group is the token. scikit-learn uses `\b\w\w+\b`, and `\S+` matches Spark's Tokenizer",
 )
-.same(&["token_pattern", "regex"]);
-pub(super) const STOP_WORDS: Param = row(
+.with_aliases(&["token_pattern", "regex"]);
+pub(super) const STOP_WORDS: ParameterSpec = parameter_row(
     "stop_words",
-    Range::Other(
+    ParameterRange::Other(
         "a language (english, german, …), words, or a list of both",
         r#"{"oneOf": [{"type": "string", "minLength": 1}, {"type": "array", "items": {"type": "string", "minLength": 1}, "minItems": 1}]}"#,
     ),
-    Unsaid::Depends("none"),
+    ParameterDefault::Depends("none"),
     "words to ignore; a language name selects its NLTK stop word list",
 );
-pub(super) const NGRAMS: Param = row(
+pub(super) const NGRAMS: ParameterSpec = parameter_row(
     "ngrams",
-    Range::Other(
+    ParameterRange::Other(
         "an integer from 1 to 10, or a range such as [1, 2]",
         r#"{"oneOf": [{"type": "integer", "minimum": 1, "maximum": 10}, {"type": "array", "items": {"type": "integer", "minimum": 1, "maximum": 10}, "minItems": 2, "maxItems": 2}]}"#,
     ),
-    Unsaid::Is("1"),
+    ParameterDefault::Fixed("1"),
     "number of consecutive words in a term",
 )
-.same(&["ngram_range", "n"]);
-pub(super) const NORM: Range = Range::Word(&["l1", "l2", "none"]);
+.with_aliases(&["ngram_range", "n"]);
+pub(super) const NORM: ParameterRange = ParameterRange::OneOf(&["l1", "l2", "none"]);
 
 /// A single value or a list of values.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Several<T> {
+pub(super) enum OneOrMany<T> {
     One(T),
     All(Vec<T>),
 }
 
-impl<T> Several<T> {
-    fn list(self) -> Vec<T> {
+impl<T> OneOrMany<T> {
+    fn into_vec(self) -> Vec<T> {
         match self {
-            Several::One(one) => vec![one],
-            Several::All(all) => all,
+            OneOrMany::One(one) => vec![one],
+            OneOrMany::All(all) => all,
         }
     }
 }
@@ -58,12 +63,12 @@ impl<T> Several<T> {
 /// The union of the arguments of the bag-of-words steps. A key that a step does not have takes its default.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spoken {
+pub(super) struct TextStepArgs {
     columns: Vec<String>,
     lowercase: bool,
     pattern: Option<String>,
-    stop_words: Option<Several<String>>,
-    ngrams: Several<u32>,
+    stop_words: Option<OneOrMany<String>>,
+    ngrams: OneOrMany<u32>,
     #[serde(default)]
     pub binary: bool,
     #[serde(default)]
@@ -84,29 +89,33 @@ pub(super) struct Spoken {
     pub signed: bool,
 }
 
-impl Spoken {
+impl TextStepArgs {
     /// Returns the text columns, an unfitted operation for each, and the tokenization settings. Records any errors.
-    pub fn operations(&self, planner: &mut Planner<'_>, terms: &Terms) -> (Vec<String>, Vec<Op>, Analysis) {
-        let columns = texts(planner, &self.columns);
-        let ngrams = match self.ngrams.clone().list()[..] {
+    pub fn operations(
+        &self,
+        planner: &mut FeaturePlanner<'_>,
+        terms: &TermIndex,
+    ) -> (Vec<String>, Vec<FeatureOp>, AnalyzerConfig) {
+        let columns = select_text_columns(planner, &self.columns);
+        let ngrams = match self.ngrams.clone().into_vec()[..] {
             [one] => (one, one),
             [least, most] => (least, most),
             _ => (0, 0),
         };
-        let analysis = analysis(planner, self.lowercase, self.pattern.clone(), self.stop_words.clone(), ngrams);
+        let analysis = build_analysis(planner, self.lowercase, self.pattern.clone(), self.stop_words.clone(), ngrams);
         let count = match (self.binary, self.sublinear) {
-            (true, _) => Counted::Once,
-            (false, true) => Counted::Sublinear,
-            (false, false) => Counted::Times,
+            (true, _) => TermFrequencyMode::Once,
+            (false, true) => TermFrequencyMode::Sublinear,
+            (false, false) => TermFrequencyMode::Times,
         };
         let norm = match self.norm.as_deref() {
-            Some("l1") => Some(Norm::L1),
-            Some("l2") => Some(Norm::L2),
+            Some("l1") => Some(VectorNorm::L1),
+            Some("l2") => Some(VectorNorm::L2),
             _ => None,
         };
         let op = |column: &String| {
             let (column, analysis, terms) = (column.clone(), analysis.clone(), terms.clone());
-            Op::Words(Words { column, analysis, terms, count, weights: Vec::new(), norm })
+            FeatureOp::Words(BagOfWordsOp { column, analysis, terms, count, weights: Vec::new(), norm })
         };
         let ops = columns.iter().map(op).collect();
         (columns, ops, analysis)
@@ -114,32 +123,32 @@ impl Spoken {
 }
 
 /// Resolves patterns to string columns. Records any errors.
-pub(super) fn texts(planner: &mut Planner<'_>, columns: &[String]) -> Vec<String> {
-    let is_text = |column: &Col| column.ty() == Some(Type::Text) && !column.categorical;
-    planner.select(columns, is_text, |column| column.ty() == Some(Type::Text), "text columns", false)
+pub(super) fn select_text_columns(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<String> {
+    let is_text = |column: &FeatureColumn| column.ty() == Some(FeatureType::Text) && !column.categorical;
+    planner.select(columns, is_text, |column| column.ty() == Some(FeatureType::Text), "text columns", false)
 }
 
 /// Builds and validates the tokenization settings. Records any errors.
-pub(super) fn analysis(
-    planner: &mut Planner<'_>,
+pub(super) fn build_analysis(
+    planner: &mut FeaturePlanner<'_>,
     lowercase: bool,
     pattern: Option<String>,
-    left_out: Option<Several<String>>,
+    stop_word_args: Option<OneOrMany<String>>,
     ngrams: (u32, u32),
-) -> Analysis {
+) -> AnalyzerConfig {
     let mut stop_words = Vec::new();
-    for word in left_out.map_or_else(Vec::new, Several::list) {
-        match language(&word) {
+    for word in stop_word_args.map_or_else(Vec::new, OneOrMany::into_vec) {
+        match language_stop_words(&word) {
             Some(list) => stop_words.extend(list.iter().map(|&word| word.to_owned())),
             None => stop_words.push(word),
         }
     }
     stop_words.sort_unstable();
     stop_words.dedup();
-    let analysis = Analysis { lowercase, pattern, stop_words, ngrams, normalize: true };
-    if let Err(message) = Analyzer::new(&analysis) {
-        let lengths = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > LONGEST;
-        planner.error(if lengths { "ngrams" } else { "pattern" }, message, "run `sheaf steps` to see the valid values");
+    let analysis = AnalyzerConfig { lowercase, pattern, stop_words, ngrams, normalize: true };
+    if let Err(message) = TextAnalyzer::new(&analysis) {
+        let invalid_ngrams = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > MAX_NGRAM_WORDS;
+        planner.error(if invalid_ngrams { "ngrams" } else { "pattern" }, message, "run `sheaf steps` to see the valid values");
     }
     analysis
 }
@@ -156,7 +165,7 @@ const LANGUAGES: &[(&str, &str)] = &[
 ];
 
 /// Returns the stop words of the language with this name, ignoring case.
-pub fn language(name: &str) -> Option<&'static [&'static str]> {
+pub fn language_stop_words(name: &str) -> Option<&'static [&'static str]> {
     let (_, code) = LANGUAGES.iter().find(|(language, _)| language.eq_ignore_ascii_case(name))?;
     stop_words::lookup(code)
 }
@@ -166,11 +175,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_language_has_its_words() {
+    fn every_language_has_stop_words() {
         for (name, _) in LANGUAGES {
-            assert!(language(name).is_some_and(|words| words.len() > 20), "{name}");
+            assert!(language_stop_words(name).is_some_and(|words| words.len() > 20), "{name}");
         }
-        assert!(language("English").is_some_and(|words| words.contains(&"the") && !words.contains(&"dog")));
-        assert!(language("klingon").is_none());
+        assert!(language_stop_words("English").is_some_and(|words| words.contains(&"the") && !words.contains(&"dog")));
+        assert!(language_stop_words("klingon").is_none());
     }
 }

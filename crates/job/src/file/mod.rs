@@ -7,12 +7,12 @@
 //! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `render` formats the
 //! errors.
 
+mod overrides;
 mod params;
 mod read;
 mod render;
 mod schema;
 mod sections;
-mod set;
 mod suggest;
 mod yaml;
 
@@ -20,14 +20,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-pub use crate::length::parse_duration;
+pub use crate::duration::parse_duration;
 use crate::{Job, JobError};
 
-pub use params::given_param;
+pub use params::parse_query_param;
 pub use render::render;
 pub use schema::schema;
 pub use sections::publish::is_registry_name;
-pub use sections::steps::called as step_called;
+pub use sections::steps::find_step;
 
 /// Maximum size of a job file in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -37,23 +37,23 @@ const MAX_DIAGNOSTICS: usize = 100;
 
 /// A job file's name (shown in messages) and text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct JobSource {
     /// The file name as the user gave it.
     pub name: String,
     /// The contents of the file.
     pub text: String,
 }
 
-impl Source {
+impl JobSource {
     /// Creates a source from raw bytes. The error points to the first byte that is not valid UTF-8.
-    pub fn from_bytes(name: impl Into<String>, bytes: &[u8]) -> Result<Self, Diagnostic> {
+    pub fn from_bytes(name: impl Into<String>, bytes: &[u8]) -> Result<Self, JobDiagnostic> {
         match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Self { name: name.into(), text: text.to_owned() }),
             Err(e) => {
                 let before = String::from_utf8_lossy(&bytes[..e.valid_up_to()]);
                 let line = before.matches('\n').count() + 1;
                 let column = before.rsplit('\n').next().map_or(0, |l| l.chars().count()) + 1;
-                let mut diagnostic = Diagnostic::new(Place { line, column, width: 1 }, "", "the file is not UTF-8 text");
+                let mut diagnostic = JobDiagnostic::new(SourceSpan { line, column, width: 1 }, "", "the file is not UTF-8 text");
                 diagnostic.help("save it as UTF-8");
                 Err(diagnostic)
             }
@@ -62,10 +62,10 @@ impl Source {
 }
 
 /// Looks up an environment variable by name.
-pub type Environment = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
+pub type EnvironmentLookup = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 /// Inputs to the parser that come from outside the job file.
-pub struct Overrides {
+pub struct JobOverrides {
     /// `--set name=value` overrides, in order. The name is a declared parameter or a key path such as `train.trees`.
     pub set: Vec<(String, String)>,
     /// `--table name=PATH` overrides, in order. A relative path is resolved against `base`, so the caller must make
@@ -74,19 +74,19 @@ pub struct Overrides {
     /// `$now`: nanoseconds since 1970-01-01 UTC.
     pub now_ns: i64,
     /// Looks up an environment variable for `{env: NAME}`.
-    pub env: Environment,
+    pub env: EnvironmentLookup,
     /// Absolute path of the job file's directory.
     pub base: PathBuf,
 }
 
-impl Default for Overrides {
+impl Default for JobOverrides {
     /// Returns no overrides, an empty environment, the Unix epoch as the time and `/` as the base directory.
     fn default() -> Self {
         Self { set: Vec::new(), tables: Vec::new(), now_ns: 0, env: Box::new(|_| None), base: PathBuf::from("/") }
     }
 }
 
-impl fmt::Debug for Overrides {
+impl fmt::Debug for JobOverrides {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JobOverrides")
             .field("set", &self.set)
@@ -99,7 +99,7 @@ impl fmt::Debug for Overrides {
 
 /// A span within one line of the job file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourceSpan {
     /// One-based line number. 0 means no location in the file, as for a command-line override or an error about the
     /// entire job.
     pub line: usize,
@@ -111,16 +111,16 @@ pub struct Place {
 
 /// The source location of each part of the job, by key path such as `features[1].one_hot.columns`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Spans(BTreeMap<String, Place>);
+pub struct SpanMap(BTreeMap<String, SourceSpan>);
 
-impl Spans {
+impl SpanMap {
     /// Returns the location of exactly this path.
-    pub fn get(&self, path: &str) -> Option<Place> {
+    pub fn get(&self, path: &str) -> Option<SourceSpan> {
         self.0.get(path).copied()
     }
 
     /// Returns the location of the path or of its closest ancestor.
-    pub fn nearest(&self, path: &str) -> Option<Place> {
+    pub fn nearest(&self, path: &str) -> Option<SourceSpan> {
         let mut path = path;
         loop {
             if let Some(place) = self.get(path) {
@@ -130,14 +130,14 @@ impl Spans {
         }
     }
 
-    pub(crate) fn insert(&mut self, path: impl Into<String>, place: Place) {
+    pub(crate) fn insert(&mut self, path: impl Into<String>, place: SourceSpan) {
         self.0.insert(path.into(), place);
     }
 }
 
 /// An error or note about a job file, with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Diagnostic {
+pub struct JobDiagnostic {
     /// Key path in the job file. Empty if the diagnostic concerns the entire job.
     pub path: String,
     /// One-based line number, or 0 if there is no location in the file.
@@ -152,8 +152,8 @@ pub struct Diagnostic {
     pub hint: Option<String>,
 }
 
-impl Diagnostic {
-    pub(crate) fn new(place: Place, path: impl Into<String>, message: impl Into<String>) -> Self {
+impl JobDiagnostic {
+    pub(crate) fn new(place: SourceSpan, path: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             path: path.into(),
             line: place.line,
@@ -176,35 +176,35 @@ pub struct JobFile {
     /// The parsed job.
     pub job: Job,
     /// Source locations by key path.
-    pub spans: Spans,
+    pub spans: SpanMap,
     /// Notes that do not prevent the job from running, such as the use of another tool's name for a key. They are in
     /// file order.
-    pub notes: Vec<Diagnostic>,
+    pub notes: Vec<JobDiagnostic>,
     /// The source text, used to locate errors inside string values such as SQL.
     text: String,
 }
 
 impl JobFile {
     /// Attaches a source location to an error that was found after parsing, by the planner or the coordinator.
-    pub fn diagnose(&self, error: &JobError) -> Diagnostic {
-        let place = self.within(&error.path).or_else(|| self.spans.nearest(&error.path));
+    pub fn diagnose(&self, error: &JobError) -> JobDiagnostic {
+        let place = self.locate_in_value(&error.path).or_else(|| self.spans.nearest(&error.path));
         // If there is no location to show, include the key path in the message instead.
         let message = match place {
             None if !error.path.is_empty() => format!("{}: {}", error.path, error.message),
             _ => error.message.clone(),
         };
         // Tools match on the plain key path, so strip any `[line:column]` suffix. The span carries that position.
-        let path = inside(&error.path).map_or(error.path.as_str(), |(path, ..)| path);
-        let mut diagnostic = Diagnostic::new(place.unwrap_or_default(), path, message);
+        let path = split_position_suffix(&error.path).map_or(error.path.as_str(), |(path, ..)| path);
+        let mut diagnostic = JobDiagnostic::new(place.unwrap_or_default(), path, message);
         diagnostic.hint.clone_from(&error.hint);
         diagnostic
     }
 
     /// Resolves `path[line:column]`, a position within the string value at `path`, to a location in the file. This
     /// works only for literal block scalars (`|`) and for the first line of a value that starts on its key's line.
-    fn within(&self, path: &str) -> Option<Place> {
-        let (whole, line, column) = inside(path)?;
-        let start = self.spans.get(whole)?;
+    fn locate_in_value(&self, path: &str) -> Option<SourceSpan> {
+        let (key_path, line, column) = split_position_suffix(path)?;
+        let start = self.spans.get(key_path)?;
         let lines: Vec<&str> = self.text.strip_prefix('\u{feff}').unwrap_or(&self.text).lines().collect();
         let first = *lines.get(start.line.checked_sub(1)?)?;
         let rest: String = first.chars().skip(start.column.checked_sub(1)?).collect();
@@ -215,37 +215,37 @@ impl JobFile {
         let text = &rest[begin..];
         let at = if text.starts_with('|') {
             let indent = lines[start.line..].iter().find(|line| !line.trim().is_empty())?;
-            Place { line: start.line + line, column: indent.len() - indent.trim_start().len() + column, width: 1 }
+            SourceSpan { line: start.line + line, column: indent.len() - indent.trim_start().len() + column, width: 1 }
         } else if line == 1 && !text.starts_with('>') {
             let quote = usize::from(text.starts_with(['"', '\'']));
-            Place { line: start.line, column: start.column + rest[..begin].chars().count() + quote + column - 1, width: 1 }
+            SourceSpan { line: start.line, column: start.column + rest[..begin].chars().count() + quote + column - 1, width: 1 }
         } else {
             return None;
         };
         let word = lines.get(at.line - 1)?.chars().skip(at.column - 1).take_while(|c| c.is_alphanumeric() || *c == '_').count();
-        (word > 0).then_some(Place { width: word, ..at })
+        (word > 0).then_some(SourceSpan { width: word, ..at })
     }
 }
 
 /// Splits `path[line:column]` into its parts.
-fn inside(path: &str) -> Option<(&str, usize, usize)> {
-    let (whole, at) = path.strip_suffix(']')?.rsplit_once('[')?;
+fn split_position_suffix(path: &str) -> Option<(&str, usize, usize)> {
+    let (key_path, at) = path.strip_suffix(']')?.rsplit_once('[')?;
     let (line, column) = at.split_once(':')?;
-    Some((whole, line.parse().ok()?, column.parse().ok()?))
+    Some((key_path, line.parse().ok()?, column.parse().ok()?))
 }
 
 /// Parses a job file. On failure, returns all errors in file order.
-pub fn read(source: &Source, overrides: &Overrides) -> Result<JobFile, Vec<Diagnostic>> {
-    let mut reader = read::Reader::new(&source.text, overrides);
+pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec<JobDiagnostic>> {
+    let mut reader = read::JobFileReader::new(&source.text, overrides);
     let job = match yaml::parse(&source.text, &mut reader.diagnostics) {
         Some(mut root) => {
-            set::apply(&mut root, &overrides.set, &mut reader.diagnostics);
-            sections::tune::lend_folds(&mut reader, &mut root);
-            sections::job(&mut reader, &root)
+            overrides::apply(&mut root, &overrides.set, &mut reader.diagnostics);
+            sections::tune::copy_folds_to_split(&mut reader, &mut root);
+            sections::read_job(&mut reader, &root)
         }
         None => None,
     };
-    let read::Reader { mut diagnostics, mut notes, spans, .. } = reader;
+    let read::JobFileReader { mut diagnostics, mut notes, spans, .. } = reader;
     for found in [&mut diagnostics, &mut notes] {
         found.sort_by(|a, b| (a.line, a.column, &a.path, &a.message).cmp(&(b.line, b.column, &b.path, &b.message)));
         found.dedup();
@@ -253,12 +253,12 @@ pub fn read(source: &Source, overrides: &Overrides) -> Result<JobFile, Vec<Diagn
     if diagnostics.len() > MAX_DIAGNOSTICS {
         let more = diagnostics.len() - MAX_DIAGNOSTICS;
         diagnostics.truncate(MAX_DIAGNOSTICS);
-        diagnostics.push(Diagnostic::new(Place::default(), "", format!("{more} more errors are not shown")));
+        diagnostics.push(JobDiagnostic::new(SourceSpan::default(), "", format!("{more} more errors are not shown")));
     }
     match job {
         Some(job) if diagnostics.is_empty() => Ok(JobFile { job, spans, notes, text: source.text.clone() }),
         _ if diagnostics.is_empty() => {
-            Err(vec![Diagnostic::new(Place::default(), "", "the job cannot be read, and no reason was recorded")])
+            Err(vec![JobDiagnostic::new(SourceSpan::default(), "", "the job cannot be read, and no reason was recorded")])
         }
         _ => Err(diagnostics),
     }

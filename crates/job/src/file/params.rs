@@ -8,20 +8,23 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, FixedOffset, NaiveDate, NaiveDateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
 
-use crate::Param;
+use crate::JobParam;
 
-use super::Place;
-use super::read::{Grammar, Reader, is_url, join};
-use super::set::is_place;
+use super::SourceSpan;
+use super::overrides::is_key_path;
+use super::read::{JobFileReader, MapGrammar, is_url, join};
 use super::suggest::did_you_mean;
-use super::yaml::{Core, Entry, Node, Style, Yaml, core, shorten};
+use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, resolve_scalar, shorten};
 
-const ENVIRONMENT: Grammar = Grammar {
-    what: "a parameter from the environment",
+const ENVIRONMENT: MapGrammar = MapGrammar {
+    description: "a parameter from the environment",
     keys: &["env", "default"],
     hidden: &[],
-    later: &[],
-    peers: &[("value", "give the value directly: `name: value`"), ("type", "a parameter's type is inferred from its value")],
+    reserved: &[],
+    migration_hints: &[
+        ("value", "give the value directly: `name: value`"),
+        ("type", "a parameter's type is inferred from its value"),
+    ],
 };
 
 /// The built-in parameter.
@@ -29,23 +32,23 @@ const NOW: &str = "now";
 
 /// Declared parameters and `$now`.
 #[derive(Debug, Default)]
-pub struct Params {
-    pub declared: BTreeMap<String, Param>,
+pub struct ParamScope {
+    pub declared: BTreeMap<String, JobParam>,
     /// Parameters whose declaration had an error. Using them does not cause another error.
-    broken: Vec<String>,
+    invalid: Vec<String>,
     now: String,
 }
 
-type Refusal = (String, String);
+type MessageAndHint = (String, String);
 
-impl Params {
-    fn known(&self) -> Vec<&str> {
+impl ParamScope {
+    fn names(&self) -> Vec<&str> {
         self.declared.keys().map(String::as_str).chain([NOW]).collect()
     }
 
-    fn refusal(&self, name: &str) -> Option<Refusal> {
-        let known = self.known();
-        if known.contains(&name) || self.broken.iter().any(|b| b == name) {
+    fn undeclared_error(&self, name: &str) -> Option<MessageAndHint> {
+        let known = self.names();
+        if known.contains(&name) || self.invalid.iter().any(|b| b == name) {
             return None;
         }
         Some((format!("`${name}` is not a declared parameter"), did_you_mean(name, &known)))
@@ -57,8 +60,12 @@ impl Params {
         for name in placeholders(sql) {
             if let Some(bare) = name.strip_prefix('{') {
                 let message = format!("`${{{bare}}}` is not valid in SQL");
-                found.push((format!("${{{bare}"), message, format!("write `${bare}` in SQL; the value is bound as a parameter, not substituted as text")));
-            } else if let Some((message, hint)) = self.refusal(&name) {
+                found.push((
+                    format!("${{{bare}"),
+                    message,
+                    format!("write `${bare}` in SQL; the value is bound as a parameter, not substituted as text"),
+                ));
+            } else if let Some((message, hint)) = self.undeclared_error(&name) {
                 found.push((format!("${name}"), message, hint));
             }
         }
@@ -68,17 +75,17 @@ impl Params {
 
     /// Substitutes `$name` and `${name}`. `$$` is a literal dollar sign. A string that consists of a single placeholder
     /// takes the parameter's type.
-    pub fn substitute(&self, text: &str) -> Result<Core, Refusal> {
+    pub fn substitute(&self, text: &str) -> Result<YamlScalar, MessageAndHint> {
         self.expand(text, false)
     }
 
     /// Substitutes parameters in a path. A parameter in the value of a `column=value` directory is percent-encoded, as
     /// in Hive.
-    pub fn substitute_in_path(&self, text: &str) -> Result<Core, Refusal> {
+    pub fn substitute_in_path(&self, text: &str) -> Result<YamlScalar, MessageAndHint> {
         self.expand(text, true)
     }
 
-    fn expand(&self, text: &str, is_path: bool) -> Result<Core, Refusal> {
+    fn expand(&self, text: &str, is_path: bool) -> Result<YamlScalar, MessageAndHint> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(at) = rest.find('$') {
@@ -92,22 +99,22 @@ impl Params {
             let (name, tail) = match after.strip_prefix('{') {
                 Some(inner) => inner
                     .split_once('}')
-                    .filter(|(name, _)| identifier(name) == name.len() && !name.is_empty())
+                    .filter(|(name, _)| identifier_len(name) == name.len() && !name.is_empty())
                     .ok_or_else(|| {
-                        (
-                            format!("`${{` must be followed by a name and `}}` in `{}`", shorten(text)),
-                            "write `${name}`, or `$${` for a literal `${`".to_owned(),
-                        )
-                    })?,
-                None => after.split_at(identifier(after)),
+                    (
+                        format!("`${{` must be followed by a name and `}}` in `{}`", shorten(text)),
+                        "write `${name}`, or `$${` for a literal `${`".to_owned(),
+                    )
+                })?,
+                None => after.split_at(identifier_len(after)),
             };
             if name.is_empty() {
                 out.push('$');
                 rest = after;
                 continue;
             }
-            if let Some(refusal) = self.refusal(name) {
-                return Err(refusal);
+            if let Some(error) = self.undeclared_error(name) {
+                return Err(error);
             }
             let value = self.value(name);
             if at == 0 && tail.is_empty() && rest.len() == text.len() {
@@ -120,29 +127,29 @@ impl Params {
             rest = tail;
         }
         out.push_str(rest);
-        Ok(Core::Text(out))
+        Ok(YamlScalar::Text(out))
     }
 
-    fn value(&self, name: &str) -> Core {
+    fn value(&self, name: &str) -> YamlScalar {
         match self.declared.get(name) {
-            None if name == NOW => Core::Text(self.now.clone()),
+            None if name == NOW => YamlScalar::Text(self.now.clone()),
             // The declaration is invalid, and that error has already been recorded.
-            None => Core::Text(String::from("?")),
-            Some(Param::Bool(b)) => Core::Bool(*b),
-            Some(Param::Int(i)) => Core::Int(i128::from(*i)),
-            Some(Param::Float(f)) => Core::Float(*f),
-            Some(Param::Date(t) | Param::Timestamp(t) | Param::Text(t)) => Core::Text(t.clone()),
+            None => YamlScalar::Text(String::from("?")),
+            Some(JobParam::Bool(b)) => YamlScalar::Bool(*b),
+            Some(JobParam::Int(i)) => YamlScalar::Int(i128::from(*i)),
+            Some(JobParam::Float(f)) => YamlScalar::Float(*f),
+            Some(JobParam::Date(t) | JobParam::Timestamp(t) | JobParam::Text(t)) => YamlScalar::Text(t.clone()),
         }
     }
 }
 
-fn as_text(value: &Core) -> String {
+fn as_text(value: &YamlScalar) -> String {
     match value {
-        Core::Null => String::new(),
-        Core::Bool(b) => b.to_string(),
-        Core::Int(i) => i.to_string(),
-        Core::Float(f) => f.to_string(),
-        Core::Text(t) => t.clone(),
+        YamlScalar::Null => String::new(),
+        YamlScalar::Bool(b) => b.to_string(),
+        YamlScalar::Int(i) => i.to_string(),
+        YamlScalar::Float(f) => f.to_string(),
+        YamlScalar::Text(t) => t.clone(),
     }
 }
 
@@ -164,7 +171,7 @@ fn escape_partition_value(value: &str, in_url: bool) -> String {
 }
 
 /// Returns the length in bytes of the identifier at the start of `text`.
-fn identifier(text: &str) -> usize {
+fn identifier_len(text: &str) -> usize {
     if !text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
         return 0;
     }
@@ -186,7 +193,7 @@ fn placeholders(sql: &str) -> Vec<String> {
             [b'/', b'*', ..] => skip(2, "*/"),
             [b'$', b'$', ..] => skip(2, "$$"),
             [b'$', b'{', ..] => {
-                let length = identifier(&here[2..]);
+                let length = identifier_len(&here[2..]);
                 names.push(format!("{{{}", &here[2..2 + length]));
                 2 + length
             }
@@ -205,7 +212,7 @@ fn placeholders(sql: &str) -> Vec<String> {
 }
 
 /// Parses the `params` section, applies the overrides, and stores the result in the reader.
-pub fn read(reader: &mut Reader<'_>, node: Option<&Node>) {
+pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>) {
     reader.params.now =
         DateTime::<Utc>::from_timestamp_nanos(reader.overrides.now_ns).to_rfc3339_opts(SecondsFormat::AutoSi, true);
     if let Some(entries) = node.and_then(|n| reader.entries(n, "params")) {
@@ -214,24 +221,26 @@ pub fn read(reader: &mut Reader<'_>, node: Option<&Node>) {
                 Some(param) => {
                     reader.params.declared.insert(entry.key.clone(), param);
                 }
-                None => reader.params.broken.push(entry.key.clone()),
+                None => reader.params.invalid.push(entry.key.clone()),
             }
         }
     }
-    refuse_undeclared_sets(reader);
+    reject_undeclared_overrides(reader);
 }
 
-fn declare(reader: &mut Reader<'_>, entry: &Entry) -> Option<Param> {
+fn declare(reader: &mut JobFileReader<'_>, entry: &YamlEntry) -> Option<JobParam> {
     let path = join("params", &entry.key);
     let key = shorten(&entry.key);
-    if identifier(&entry.key) != entry.key.len() || entry.key.is_empty() {
+    if identifier_len(&entry.key) != entry.key.len() || entry.key.is_empty() {
         reader
             .error(entry.place, &path, format!("`{key}` is not a valid parameter name"))
             .help("use letters, digits and underscores, not starting with a digit");
         return None;
     }
     if entry.key == NOW {
-        reader.error(entry.place, &path, "`now` is a built-in parameter that holds the submission time").help("choose another name");
+        reader
+            .error(entry.place, &path, "`now` is a built-in parameter that holds the submission time")
+            .help("choose another name");
         return None;
     }
     if looks_secret(&entry.key) {
@@ -241,19 +250,19 @@ fn declare(reader: &mut Reader<'_>, entry: &Entry) -> Option<Param> {
         return None;
     }
     let declared = match &entry.value.value {
-        Yaml::Map(_) => from_environment(reader, &entry.value, &path)?,
-        Yaml::Scalar { .. } => Some(literal(reader, &entry.value, &path)?),
-        Yaml::List(_) => {
+        YamlValue::Map(_) => from_environment(reader, &entry.value, &path)?,
+        YamlValue::Scalar { .. } => Some(literal(reader, &entry.value, &path)?),
+        YamlValue::List(_) => {
             reader.expected(&entry.value, &path, "a single value or {env: NAME, default: value}");
             return None;
         }
     };
-    set(reader, entry, &path, declared)
+    apply_override(reader, entry, &path, declared)
 }
 
 /// Returns the value of the last `--set` for this parameter, converted to the declared type, or else the declared
 /// value.
-fn set(reader: &mut Reader<'_>, entry: &Entry, path: &str, declared: Option<Param>) -> Option<Param> {
+fn apply_override(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str, declared: Option<JobParam>) -> Option<JobParam> {
     let Some((_, text)) =
         reader.overrides.set.iter().rev().find(|(name, _)| name.strip_prefix("params.").unwrap_or(name) == entry.key)
     else {
@@ -266,26 +275,30 @@ fn set(reader: &mut Reader<'_>, entry: &Entry, path: &str, declared: Option<Para
         return declared;
     };
     let converted = match &declared {
-        Some(declared) => convert(text, declared).ok_or_else(|| format!("`{path}` must be {}", kind(declared))),
-        None => typed(core(text), text),
+        Some(declared) => {
+            parse_as_declared_type(text, declared).ok_or_else(|| format!("`{path}` must be {}", describe_type(declared)))
+        }
+        None => infer_param(resolve_scalar(text), text),
     };
     match converted {
         Ok(param) => Some(param),
-        Err(why) => {
-            let message = format!("--set {}={}: {why}", entry.key, shorten(text));
-            reader.error(Place::default(), path, message).help("a --set value must have the same type as the declared value");
+        Err(reason) => {
+            let message = format!("--set {}={}: {reason}", entry.key, shorten(text));
+            reader
+                .error(SourceSpan::default(), path, message)
+                .help("a --set value must have the same type as the declared value");
             None
         }
     }
 }
 
-fn literal(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<Param> {
-    let Yaml::Scalar { text, style } = &node.value else {
+fn literal(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<JobParam> {
+    let YamlValue::Scalar { text, style } = &node.value else {
         reader.expected(node, path, "a single value");
         return None;
     };
-    let value = if *style == Style::Plain { core(text) } else { Core::Text(text.clone()) };
-    match typed(value, text) {
+    let value = if *style == YamlScalarStyle::Plain { resolve_scalar(text) } else { YamlScalar::Text(text.clone()) };
+    match infer_param(value, text) {
         Ok(param) => Some(param),
         Err(message) => {
             let place = reader.place(path, node);
@@ -297,106 +310,108 @@ fn literal(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<Param> {
 
 /// Parses `{env: NAME, default: value}`. Returns `Some(None)` if it is valid, but the variable is unset and there is no
 /// default.
-fn from_environment(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<Option<Param>> {
+fn from_environment(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<Option<JobParam>> {
     let fields = reader.fields(node, path, &ENVIRONMENT)?;
-    if fields.refused {
+    if fields.has_rejected_key {
         return None;
     }
     let Some(env) = fields.get("env") else {
         reader.missing(&fields, "env");
         return None;
     };
-    let Yaml::Scalar { text: variable, .. } = &env.value else {
-        reader.expected(env, &fields.at("env"), "the name of an environment variable");
+    let YamlValue::Scalar { text: variable, .. } = &env.value else {
+        reader.expected(env, &fields.path_of("env"), "the name of an environment variable");
         return None;
     };
     let default = match fields.get("default") {
-        Some(node) => Some(literal(reader, node, &fields.at("default"))?),
+        Some(node) => Some(literal(reader, node, &fields.path_of("default"))?),
         None => None,
     };
     let Some(text) = (reader.overrides.env)(variable) else { return Some(default) };
     let value = match &default {
-        Some(default) => convert(&text, default).ok_or_else(|| format!("it must be {}", kind(default))),
-        None => typed(core(&text), &text),
+        Some(default) => parse_as_declared_type(&text, default).ok_or_else(|| format!("it must be {}", describe_type(default))),
+        None => infer_param(resolve_scalar(&text), &text),
     };
     match value {
         Ok(param) => Some(Some(param)),
-        Err(why) => {
-            let place = reader.place(&fields.at("env"), env);
+        Err(reason) => {
+            let place = reader.place(&fields.path_of("env"), env);
             // Do not show the value, because environment variables may contain secrets.
-            reader.error(place, path, format!("invalid value in environment variable {variable}: {why}"));
+            reader.error(place, path, format!("invalid value in environment variable {variable}: {reason}"));
             None
         }
     }
 }
 
-fn refuse_undeclared_sets(reader: &mut Reader<'_>) {
-    let known: Vec<String> = reader.params.declared.keys().chain(&reader.params.broken).cloned().collect();
+fn reject_undeclared_overrides(reader: &mut JobFileReader<'_>) {
+    let known: Vec<String> = reader.params.declared.keys().chain(&reader.params.invalid).cloned().collect();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
     for (name, _) in &reader.overrides.set {
         let name = name.strip_prefix("params.").unwrap_or(name);
-        if !known.contains(&name) && !is_place(name, &known) {
+        if !known.contains(&name) && !is_key_path(name, &known) {
             let hint = if known.is_empty() { "the job declares no `params`".into() } else { did_you_mean(name, &known) };
-            reader.error(Place::default(), "params", format!("--set {name}: `{name}` is not a declared parameter")).help(hint);
+            reader
+                .error(SourceSpan::default(), "params", format!("--set {name}: `{name}` is not a declared parameter"))
+                .help(hint);
         }
     }
 }
 
 /// Parses a parameter that is not declared in a job file, inferring its type from the value.
-pub fn given_param(name: &str, text: &str) -> Result<Param, String> {
+pub fn parse_query_param(name: &str, text: &str) -> Result<JobParam, String> {
     if name == NOW {
         return Err("`now` is a built-in parameter that holds the time of the query".to_owned());
     }
-    if identifier(name) != name.len() {
+    if identifier_len(name) != name.len() {
         return Err(format!(
             "`{}` is not a valid parameter name: use letters, digits and underscores, not starting with a digit",
             shorten(name)
         ));
     }
-    typed(core(text), text)
+    infer_param(resolve_scalar(text), text)
 }
 
 /// Infers a parameter's type from its value.
-fn typed(value: Core, text: &str) -> Result<Param, String> {
+fn infer_param(value: YamlScalar, text: &str) -> Result<JobParam, String> {
     match value {
-        Core::Null => Ok(Param::Text(String::new())),
-        Core::Bool(b) => Ok(Param::Bool(b)),
-        Core::Int(i) => i64::try_from(i).map(Param::Int).map_err(|_| format!("{i} does not fit in a 64-bit integer")),
-        Core::Float(f) if f.is_finite() => Ok(Param::Float(f)),
-        Core::Float(_) => Err(format!("`{text}` is not a finite number")),
-        Core::Text(text) => temporal(&text).unwrap_or(Ok(Param::Text(text))),
+        YamlScalar::Null => Ok(JobParam::Text(String::new())),
+        YamlScalar::Bool(b) => Ok(JobParam::Bool(b)),
+        YamlScalar::Int(i) => i64::try_from(i).map(JobParam::Int).map_err(|_| format!("{i} does not fit in a 64-bit integer")),
+        YamlScalar::Float(f) if f.is_finite() => Ok(JobParam::Float(f)),
+        YamlScalar::Float(_) => Err(format!("`{text}` is not a finite number")),
+        YamlScalar::Text(text) => parse_temporal(&text).unwrap_or(Ok(JobParam::Text(text))),
     }
 }
 
 /// Parses a date or timestamp. Returns `None` if the string does not look like one.
-fn temporal(text: &str) -> Option<Result<Param, String>> {
+fn parse_temporal(text: &str) -> Option<Result<JobParam, String>> {
     let bytes = text.as_bytes();
-    let looks = bytes.len() >= 10
+    let looks_like_date = bytes.len() >= 10
         && bytes[..10].iter().enumerate().all(|(i, b)| match i {
             4 | 7 => *b == b'-',
             _ => b.is_ascii_digit(),
         });
-    let looks = looks && matches!(bytes.get(10), None | Some(b'T' | b't' | b' '));
+    let looks_like_date = looks_like_date && matches!(bytes.get(10), None | Some(b'T' | b't' | b' '));
     // A value such as `2026-10-01 and more` is a plain string.
-    if !looks || (bytes.len() > 10 && !bytes.get(11).is_some_and(u8::is_ascii_digit)) {
+    if !looks_like_date || (bytes.len() > 10 && !bytes.get(11).is_some_and(u8::is_ascii_digit)) {
         return None;
     }
     if bytes.len() == 10 {
         let date = NaiveDate::parse_from_str(text, "%Y-%m-%d");
-        return Some(date.map(|_| Param::Date(text.to_owned())).map_err(|_| format!("`{text}` is not a valid date")));
+        return Some(date.map(|_| JobParam::Date(text.to_owned())).map_err(|_| format!("`{text}` is not a valid date")));
     }
-    let utc = timestamp(text).map(|t| Param::Timestamp(t.to_rfc3339_opts(SecondsFormat::AutoSi, true)));
+    let utc = parse_timestamp(text).map(|t| JobParam::Timestamp(t.to_rfc3339_opts(SecondsFormat::AutoSi, true)));
     Some(utc.ok_or_else(|| format!("`{}` is not an ISO date and time", shorten(text))))
 }
 
 /// Parses a date or timestamp into nanoseconds since the Unix epoch.
-pub fn instant(text: &str) -> Option<i64> {
+pub fn parse_instant(text: &str) -> Option<i64> {
     let midnight = || NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?.and_hms_opt(0, 0, 0).map(|time| time.and_utc());
-    timestamp(text).or_else(midnight)?.timestamp_nanos_opt()
+    parse_timestamp(text).or_else(midnight)?.timestamp_nanos_opt()
 }
 
 /// Parses an ISO 8601 date and time. Without an offset, it is interpreted as UTC.
-fn timestamp(text: &str) -> Option<DateTime<Utc>> {
+fn parse_timestamp(text: &str) -> Option<DateTime<Utc>> {
     let text = text.replacen(['t', ' '], "T", 1).replace('z', "Z");
     for format in ["%Y-%m-%dT%H:%M:%S%.f%:z", "%Y-%m-%dT%H:%M%:z"] {
         let zoned = text.strip_suffix('Z').map_or_else(|| text.clone(), |t| format!("{t}+00:00"));
@@ -411,28 +426,28 @@ fn timestamp(text: &str) -> Option<DateTime<Utc>> {
 }
 
 /// Parses `text` as the type of the `declared` parameter.
-fn convert(text: &str, like: &Param) -> Option<Param> {
-    let param = typed(core(text), text).ok()?;
-    match (like, param) {
-        (Param::Text(_), _) => Some(Param::Text(text.to_owned())),
-        (Param::Float(_), Param::Int(i)) => Some(Param::Float(i as f64)),
-        (Param::Bool(_), p @ Param::Bool(_))
-        | (Param::Int(_), p @ Param::Int(_))
-        | (Param::Float(_), p @ Param::Float(_))
-        | (Param::Date(_), p @ Param::Date(_))
-        | (Param::Timestamp(_), p @ Param::Timestamp(_)) => Some(p),
+fn parse_as_declared_type(text: &str, declared: &JobParam) -> Option<JobParam> {
+    let param = infer_param(resolve_scalar(text), text).ok()?;
+    match (declared, param) {
+        (JobParam::Text(_), _) => Some(JobParam::Text(text.to_owned())),
+        (JobParam::Float(_), JobParam::Int(i)) => Some(JobParam::Float(i as f64)),
+        (JobParam::Bool(_), p @ JobParam::Bool(_))
+        | (JobParam::Int(_), p @ JobParam::Int(_))
+        | (JobParam::Float(_), p @ JobParam::Float(_))
+        | (JobParam::Date(_), p @ JobParam::Date(_))
+        | (JobParam::Timestamp(_), p @ JobParam::Timestamp(_)) => Some(p),
         _ => None,
     }
 }
 
-fn kind(param: &Param) -> &'static str {
+fn describe_type(param: &JobParam) -> &'static str {
     match param {
-        Param::Bool(_) => "true or false",
-        Param::Int(_) => "an integer",
-        Param::Float(_) => "a number",
-        Param::Date(_) => "a date (YYYY-MM-DD)",
-        Param::Timestamp(_) => "a date and time (YYYY-MM-DDTHH:MM:SSZ)",
-        Param::Text(_) => "a string",
+        JobParam::Bool(_) => "true or false",
+        JobParam::Int(_) => "an integer",
+        JobParam::Float(_) => "a number",
+        JobParam::Date(_) => "a date (YYYY-MM-DD)",
+        JobParam::Timestamp(_) => "a date and time (YYYY-MM-DDTHH:MM:SSZ)",
+        JobParam::Text(_) => "a string",
     }
 }
 
@@ -465,18 +480,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_give_the_type() {
-        let read = |text: &str| typed(core(text), text).unwrap();
-        assert_eq!(read("2026-10-01"), Param::Date("2026-10-01".into()));
-        assert_eq!(read("2026-10-01T12:30:00+02:00"), Param::Timestamp("2026-10-01T10:30:00Z".into()));
-        assert_eq!(read("2026-10-01 12:30"), Param::Timestamp("2026-10-01T12:30:00Z".into()));
-        assert_eq!(read("2026-10-01T12:30:00.25Z"), Param::Timestamp("2026-10-01T12:30:00.250Z".into()));
-        assert_eq!(read("2026-10-01 report"), Param::Text("2026-10-01 report".into()));
-        assert_eq!(read("7"), Param::Int(7));
-        assert_eq!(read("1e-3"), Param::Float(0.001));
-        assert_eq!(read("yes"), Param::Text("yes".into()));
-        assert!(typed(core("2026-02-30"), "2026-02-30").is_err());
-        assert!(typed(core("2026-10-01T25:00"), "2026-10-01T25:00").is_err());
+    fn types_are_inferred_from_values() {
+        let read = |text: &str| infer_param(resolve_scalar(text), text).unwrap();
+        assert_eq!(read("2026-10-01"), JobParam::Date("2026-10-01".into()));
+        assert_eq!(read("2026-10-01T12:30:00+02:00"), JobParam::Timestamp("2026-10-01T10:30:00Z".into()));
+        assert_eq!(read("2026-10-01 12:30"), JobParam::Timestamp("2026-10-01T12:30:00Z".into()));
+        assert_eq!(read("2026-10-01T12:30:00.25Z"), JobParam::Timestamp("2026-10-01T12:30:00.250Z".into()));
+        assert_eq!(read("2026-10-01 report"), JobParam::Text("2026-10-01 report".into()));
+        assert_eq!(read("7"), JobParam::Int(7));
+        assert_eq!(read("1e-3"), JobParam::Float(0.001));
+        assert_eq!(read("yes"), JobParam::Text("yes".into()));
+        assert!(infer_param(resolve_scalar("2026-02-30"), "2026-02-30").is_err());
+        assert!(infer_param(resolve_scalar("2026-10-01T25:00"), "2026-10-01T25:00").is_err());
     }
 
     #[test]
@@ -486,11 +501,11 @@ mod tests {
     }
 
     #[test]
-    fn strings_take_values_and_whole_values_take_the_type() {
-        let mut params = Params::default();
-        params.declared.insert("n".into(), Param::Int(3));
-        assert_eq!(params.substitute("$n").unwrap(), Core::Int(3));
-        assert_eq!(params.substitute("a/$n/${n}b $$n 5$").unwrap(), Core::Text("a/3/3b $n 5$".into()));
+    fn substitution_keeps_the_type_of_a_lone_placeholder() {
+        let mut params = ParamScope::default();
+        params.declared.insert("n".into(), JobParam::Int(3));
+        assert_eq!(params.substitute("$n").unwrap(), YamlScalar::Int(3));
+        assert_eq!(params.substitute("a/$n/${n}b $$n 5$").unwrap(), YamlScalar::Text("a/3/3b $n 5$".into()));
         assert!(params.substitute("$m").is_err());
         assert!(params.substitute("${n").is_err());
     }

@@ -6,53 +6,53 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use sheaf_learn::suggest::nearest;
+use sheaf_learn::suggest::closest_name;
 
-use super::params::Params;
-use super::suggest::{did_you_mean, folded};
-use super::yaml::{Core, Entry, Node, Style, Yaml, core, describe_core, shorten};
-use super::{Diagnostic, Overrides, Place, Spans};
-use crate::features::step::Written;
+use super::params::ParamScope;
+use super::suggest::{did_you_mean, normalize_name};
+use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, describe_scalar, resolve_scalar, shorten};
+use super::{JobDiagnostic, JobOverrides, SourceSpan, SpanMap};
+use crate::features::step::ParsedArguments;
 
 /// The keys that a YAML map may contain.
-pub struct Grammar {
+pub struct MapGrammar {
     /// Description of the map, for messages.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Supported keys.
     pub keys: &'static [&'static str],
     /// Supported keys that are not documented or suggested.
     pub hidden: &'static [&'static str],
     /// Reserved keys, which this build rejects as not supported yet.
-    pub later: &'static [&'static str],
+    pub reserved: &'static [&'static str],
     /// Key names from other tools, each with the hint to show.
-    pub peers: &'static [(&'static str, &'static str)],
+    pub migration_hints: &'static [(&'static str, &'static str)],
 }
 
 /// A map whose keys have been validated.
-pub struct Fields<'n> {
+pub struct MapFields<'n> {
     /// Key path of the map.
     pub path: String,
     /// The location to report if a key is missing.
-    pub place: Place,
+    pub place: SourceSpan,
     /// Whether a key was rejected. If so, callers should not also report missing keys, since it may be a misspelling of
     /// one.
-    pub refused: bool,
-    entries: BTreeMap<&'n str, &'n Entry>,
+    pub has_rejected_key: bool,
+    entries: BTreeMap<&'n str, &'n YamlEntry>,
 }
 
-impl<'n> Fields<'n> {
+impl<'n> MapFields<'n> {
     /// Returns the value of a key, if it is present and was not rejected.
-    pub fn get(&self, key: &str) -> Option<&'n Node> {
+    pub fn get(&self, key: &str) -> Option<&'n YamlNode> {
         self.entries.get(key).map(|e| &e.value)
     }
 
     /// Returns the entry of a key, which includes the key's location.
-    pub fn entry(&self, key: &str) -> Option<&'n Entry> {
+    pub fn entry(&self, key: &str) -> Option<&'n YamlEntry> {
         self.entries.get(key).copied()
     }
 
     /// Returns the full path of a key.
-    pub fn at(&self, key: &str) -> String {
+    pub fn path_of(&self, key: &str) -> String {
         join(&self.path, key)
     }
 }
@@ -63,90 +63,92 @@ pub fn join(path: &str, key: &str) -> String {
 }
 
 /// Returns the location for errors about an entry: the value if it is on the key's line, and otherwise the key.
-fn entry_place(entry: &Entry) -> Place {
+fn entry_place(entry: &YamlEntry) -> SourceSpan {
     let block = match &entry.value.value {
-        Yaml::Scalar { style, text } => *style == Style::Block || (text.is_empty() && *style == Style::Plain),
-        Yaml::List(_) | Yaml::Map(_) => false,
+        YamlValue::Scalar { style, text } => {
+            *style == YamlScalarStyle::Block || (text.is_empty() && *style == YamlScalarStyle::Plain)
+        }
+        YamlValue::List(_) | YamlValue::Map(_) => false,
     };
     if block || entry.value.place.line != entry.place.line { entry.place } else { entry.value.place }
 }
 
 /// The parser state for one job file, including the diagnostics collected so far.
-pub struct Reader<'s> {
+pub struct JobFileReader<'s> {
     text: &'s str,
-    pub overrides: &'s Overrides,
-    pub params: Params,
-    pub diagnostics: Vec<Diagnostic>,
+    pub overrides: &'s JobOverrides,
+    pub params: ParamScope,
+    pub diagnostics: Vec<JobDiagnostic>,
     /// Notes that do not prevent the job from running, such as the use of an alias.
-    pub notes: Vec<Diagnostic>,
-    pub spans: Spans,
+    pub notes: Vec<JobDiagnostic>,
+    pub spans: SpanMap,
     /// The parsed arguments of each feature step, by key path. A hyperparameter search overrides some of them.
-    pub steps: BTreeMap<String, Written>,
+    pub steps: BTreeMap<String, ParsedArguments>,
 }
 
-impl<'s> Reader<'s> {
-    pub fn new(text: &'s str, overrides: &'s Overrides) -> Self {
+impl<'s> JobFileReader<'s> {
+    pub fn new(text: &'s str, overrides: &'s JobOverrides) -> Self {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         Self {
             text,
             overrides,
-            params: Params::default(),
+            params: ParamScope::default(),
             diagnostics: Vec::new(),
             notes: Vec::new(),
-            spans: Spans::default(),
+            spans: SpanMap::default(),
             steps: BTreeMap::new(),
         }
     }
 
     /// Records a note, such as the use of an alias.
-    pub fn note(&mut self, place: Place, path: &str, message: impl Into<String>) {
-        self.notes.push(Diagnostic::new(place, path, message));
+    pub fn note(&mut self, place: SourceSpan, path: &str, message: impl Into<String>) {
+        self.notes.push(JobDiagnostic::new(place, path, message));
     }
 
     /// Records an error and returns it, so that the caller can add a hint.
-    pub fn error(&mut self, place: Place, path: &str, message: impl Into<String>) -> &mut Diagnostic {
-        self.diagnostics.push(Diagnostic::new(place, path, message));
+    pub fn error(&mut self, place: SourceSpan, path: &str, message: impl Into<String>) -> &mut JobDiagnostic {
+        self.diagnostics.push(JobDiagnostic::new(place, path, message));
         self.diagnostics.last_mut().expect("pushed on the line above")
     }
 
     /// Records an error at a key path that has already been parsed.
-    pub fn error_at(&mut self, path: &str, message: impl Into<String>) -> &mut Diagnostic {
+    pub fn error_at(&mut self, path: &str, message: impl Into<String>) -> &mut JobDiagnostic {
         self.error(self.spans.nearest(path).unwrap_or_default(), path, message)
     }
 
     /// Returns the location for errors about a path.
-    pub fn place(&self, path: &str, node: &Node) -> Place {
+    pub fn place(&self, path: &str, node: &YamlNode) -> SourceSpan {
         self.spans.get(path).unwrap_or(node.place)
     }
 
     /// Records that a value has the wrong shape or type.
-    pub fn expected(&mut self, node: &Node, path: &str, what: &str) -> &mut Diagnostic {
+    pub fn expected(&mut self, node: &YamlNode, path: &str, expectation: &str) -> &mut JobDiagnostic {
         let place = self.place(path, node);
         let subject = if path.is_empty() { "the job".to_owned() } else { format!("`{path}`") };
-        let message = format!("{subject} must be {what}, found {}", node.describe());
+        let message = format!("{subject} must be {expectation}, found {}", node.describe());
         self.error(place, path, message)
     }
 
     /// Records that a required key is missing.
-    pub fn missing(&mut self, fields: &Fields<'_>, key: &str) -> &mut Diagnostic {
-        let path = fields.at(key);
+    pub fn missing(&mut self, fields: &MapFields<'_>, key: &str) -> &mut JobDiagnostic {
+        let path = fields.path_of(key);
         self.error(fields.place, &path, format!("`{path}` is missing"))
     }
 
     /// Records that a reserved feature is not supported yet.
-    pub fn not_yet(&mut self, place: Place, path: &str, what: &str) -> &mut Diagnostic {
+    pub fn not_supported_yet(&mut self, place: SourceSpan, path: &str, what: &str) -> &mut JobDiagnostic {
         self.error(place, path, format!("{what} is not supported yet"))
     }
 
     /// Validates a map against a grammar. Unknown keys and keys without a value are reported and omitted from the
     /// result.
-    pub fn fields<'n>(&mut self, node: &'n Node, path: &str, grammar: &Grammar) -> Option<Fields<'n>> {
-        let Yaml::Map(entries) = &node.value else {
+    pub fn fields<'n>(&mut self, node: &'n YamlNode, path: &str, grammar: &MapGrammar) -> Option<MapFields<'n>> {
+        let YamlValue::Map(entries) = &node.value else {
             self.expected(node, path, "a map (`key: value`)");
             return None;
         };
         let place = self.place(path, node);
-        let mut fields = Fields { path: path.to_owned(), place, refused: false, entries: BTreeMap::new() };
+        let mut fields = MapFields { path: path.to_owned(), place, has_rejected_key: false, entries: BTreeMap::new() };
         for (i, entry) in entries.iter().enumerate() {
             let at = join(path, &entry.key);
             self.spans.insert(&at, entry_place(entry));
@@ -154,10 +156,10 @@ impl<'s> Reader<'s> {
                 continue;
             }
             if !grammar.keys.contains(&entry.key.as_str()) && !grammar.hidden.contains(&entry.key.as_str()) {
-                fields.refused = true;
-                self.refuse_key(entries, i, &at, grammar);
+                fields.has_rejected_key = true;
+                self.reject_key(entries, i, &at, grammar);
             } else if entry.value.is_null() {
-                fields.refused = true;
+                fields.has_rejected_key = true;
                 self.no_value(entries, i, &at);
             } else {
                 fields.entries.insert(&entry.key, entry);
@@ -166,31 +168,31 @@ impl<'s> Reader<'s> {
         Some(fields)
     }
 
-    fn refuse_key(&mut self, entries: &[Entry], i: usize, at: &str, grammar: &Grammar) {
+    fn reject_key(&mut self, entries: &[YamlEntry], i: usize, at: &str, grammar: &MapGrammar) {
         let entry = &entries[i];
         let key = shorten(&entry.key);
-        if grammar.later.contains(&entry.key.as_str()) {
-            self.not_yet(entry.place, at, &format!("`{key}`"));
+        if grammar.reserved.contains(&entry.key.as_str()) {
+            self.not_supported_yet(entry.place, at, &format!("`{key}`"));
             return;
         }
-        if entry.value.is_null() && self.cut_expression(entries, i, at) {
+        if entry.value.is_null() && self.report_split_expression(entries, i, at) {
             return;
         }
-        let peer = grammar.peers.iter().find(|(name, _)| folded(name) == folded(&entry.key));
-        let known: Vec<&str> = grammar.keys.iter().chain(grammar.later).copied().collect();
-        let hint = match peer {
-            Some((_, answer)) => (*answer).to_owned(),
-            None => match nearest(&entry.key, known) {
+        let foreign = grammar.migration_hints.iter().find(|(name, _)| normalize_name(name) == normalize_name(&entry.key));
+        let known: Vec<&str> = grammar.keys.iter().chain(grammar.reserved).copied().collect();
+        let hint = match foreign {
+            Some((_, advice)) => (*advice).to_owned(),
+            None => match closest_name(&entry.key, known) {
                 Some(candidate) => format!("did you mean `{candidate}`?"),
-                None => format!("valid keys for {}: {}", grammar.what, grammar.keys.join(", ")),
+                None => format!("valid keys for {}: {}", grammar.description, grammar.keys.join(", ")),
             },
         };
         self.error(entry.place, at, format!("unknown key `{key}`")).help(hint);
     }
 
     /// Records that a key has no value.
-    pub fn no_value(&mut self, entries: &[Entry], i: usize, at: &str) {
-        if self.cut_expression(entries, i, at) {
+    pub fn no_value(&mut self, entries: &[YamlEntry], i: usize, at: &str) {
+        if self.report_split_expression(entries, i, at) {
             return;
         }
         let place = entries[i].place;
@@ -201,28 +203,28 @@ impl<'s> Reader<'s> {
     ///
     /// YAML parses `{x: ln(1 + a, 2)}` as the value `ln(1 + a` and the key `2)`, and splits `{sql: SELECT a, b}` in the
     /// same way. The error is reported once, at the first piece after the comma.
-    fn cut_expression(&mut self, entries: &[Entry], i: usize, at: &str) -> bool {
-        let Some(whole) = entries[..i].iter().rposition(|e| !e.value.is_null()) else { return false };
-        let Yaml::Scalar { text, style: Style::Plain } = &entries[whole].value.value else { return false };
+    fn report_split_expression(&mut self, entries: &[YamlEntry], i: usize, at: &str) -> bool {
+        let Some(start) = entries[..i].iter().rposition(|e| !e.value.is_null()) else { return false };
+        let YamlValue::Scalar { text, style: YamlScalarStyle::Plain } = &entries[start].value.value else { return false };
         let open = |s: &str| s.matches('(').count() as i64 - s.matches(')').count() as i64;
-        let is_sql = matches!(entries[whole].key.as_str(), "sql" | "where" | "prepare");
+        let is_sql = matches!(entries[start].key.as_str(), "sql" | "where" | "prepare");
         if !is_sql && open(text) <= 0 && open(&entries[i].key) >= 0 {
             return false;
         }
-        if whole + 1 < i {
+        if start + 1 < i {
             return true;
         }
         let rest = entries[i..].iter().take_while(|e| e.value.is_null());
         let pieces: Vec<String> = rest.map(|e| shorten(&e.key)).collect();
-        let hint = format!("quote the whole expression: {}: \"{text}, {}\"", shorten(&entries[whole].key), pieces.join(", "));
+        let hint = format!("quote the whole expression: {}: \"{text}, {}\"", shorten(&entries[start].key), pieces.join(", "));
         let key = shorten(&entries[i].key);
         self.error(entries[i].place, at, format!("`{key}` looks like the rest of a value that was cut at a comma")).help(hint);
         true
     }
 
     /// Returns the entries of a map with user-defined keys, such as table, column or parameter names.
-    pub fn entries<'n>(&mut self, node: &'n Node, path: &str) -> Option<&'n [Entry]> {
-        let Yaml::Map(entries) = &node.value else {
+    pub fn entries<'n>(&mut self, node: &'n YamlNode, path: &str) -> Option<&'n [YamlEntry]> {
+        let YamlValue::Map(entries) = &node.value else {
             self.expected(node, path, "a map (`name: value`)");
             return None;
         };
@@ -237,11 +239,12 @@ impl<'s> Reader<'s> {
     }
 
     /// Reads a scalar and substitutes `$name`. A value that consists only of `$name` takes the parameter's type.
-    pub fn scalar(&mut self, node: &Node, path: &str) -> Option<Core> {
+    pub fn scalar(&mut self, node: &YamlNode, path: &str) -> Option<YamlScalar> {
         match &node.value {
-            Yaml::Scalar { text, style } => {
-                let written = if *style == Style::Plain { core(text) } else { Core::Text(text.clone()) };
-                let Core::Text(text) = written else { return Some(written) };
+            YamlValue::Scalar { text, style } => {
+                let written =
+                    if *style == YamlScalarStyle::Plain { resolve_scalar(text) } else { YamlScalar::Text(text.clone()) };
+                let YamlScalar::Text(text) = written else { return Some(written) };
                 match self.params.substitute(&text) {
                     Ok(value) => Some(value),
                     Err((message, hint)) => {
@@ -251,7 +254,7 @@ impl<'s> Reader<'s> {
                     }
                 }
             }
-            Yaml::List(_) | Yaml::Map(_) => {
+            YamlValue::List(_) | YamlValue::Map(_) => {
                 self.expected(node, path, "a single value");
                 None
             }
@@ -259,12 +262,12 @@ impl<'s> Reader<'s> {
     }
 
     /// Reads a string. Numbers and booleans must be quoted or come from a parameter.
-    pub fn text(&mut self, node: &Node, path: &str) -> Option<String> {
-        let Yaml::Scalar { text, style } = &node.value else {
+    pub fn text(&mut self, node: &YamlNode, path: &str) -> Option<String> {
+        let YamlValue::Scalar { text, style } = &node.value else {
             self.expected(node, path, "a string");
             return None;
         };
-        if *style == Style::Plain && !matches!(core(text), Core::Text(_)) {
+        if *style == YamlScalarStyle::Plain && !matches!(resolve_scalar(text), YamlScalar::Text(_)) {
             let error = self.expected(node, path, "a string");
             if !node.is_null() {
                 error.help(format!("quote it: \"{text}\""));
@@ -272,16 +275,16 @@ impl<'s> Reader<'s> {
             return None;
         }
         match self.scalar(node, path)? {
-            Core::Text(text) => Some(text),
-            Core::Null => None,
-            Core::Bool(b) => Some(b.to_string()),
-            Core::Int(i) => Some(i.to_string()),
-            Core::Float(f) => Some(f.to_string()),
+            YamlScalar::Text(text) => Some(text),
+            YamlScalar::Null => None,
+            YamlScalar::Bool(b) => Some(b.to_string()),
+            YamlScalar::Int(i) => Some(i.to_string()),
+            YamlScalar::Float(f) => Some(f.to_string()),
         }
     }
 
     /// Reads a non-empty string.
-    pub fn name(&mut self, node: &Node, path: &str) -> Option<String> {
+    pub fn name(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         let text = self.text(node, path)?;
         if text.trim().is_empty() {
             let place = self.place(path, node);
@@ -292,19 +295,19 @@ impl<'s> Reader<'s> {
     }
 
     /// Reads the path of an output directory, escaping parameters that are the value of a partition directory.
-    pub fn output_path(&mut self, node: &Node, path: &str) -> Option<String> {
+    pub fn output_path(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         // This records every error that the substitution can have.
         let plain = self.name(node, path)?;
-        let Yaml::Scalar { text, .. } = &node.value else { return Some(plain) };
+        let YamlValue::Scalar { text, .. } = &node.value else { return Some(plain) };
         match self.params.substitute_in_path(text) {
-            Ok(Core::Text(escaped)) => Some(escaped),
+            Ok(YamlScalar::Text(escaped)) => Some(escaped),
             _ => Some(plain),
         }
     }
 
     /// Reads SQL without substituting parameters, and checks that each `$name` is declared.
-    pub fn sql(&mut self, node: &Node, path: &str) -> Option<String> {
-        let Yaml::Scalar { text, style } = &node.value else {
+    pub fn sql(&mut self, node: &YamlNode, path: &str) -> Option<String> {
+        let YamlValue::Scalar { text, style } = &node.value else {
             self.expected(node, path, "a SQL string");
             return None;
         };
@@ -314,7 +317,7 @@ impl<'s> Reader<'s> {
             self.error(place, path, format!("`{path}` is empty"));
             return None;
         }
-        if *style == Style::Plain && matches!(core(text), Core::Null) {
+        if *style == YamlScalarStyle::Plain && matches!(resolve_scalar(text), YamlScalar::Null) {
             self.expected(node, path, "a SQL string");
             return None;
         }
@@ -326,7 +329,7 @@ impl<'s> Reader<'s> {
     }
 
     /// Finds the source location of a substring of a scalar.
-    fn locate(&self, node: &Node, needle: &str) -> Option<Place> {
+    fn locate(&self, node: &YamlNode, needle: &str) -> Option<SourceSpan> {
         let byte = |index: usize| self.text.char_indices().nth(index).map_or(self.text.len(), |(b, _)| b);
         let start = byte(node.range.0);
         let end = byte(node.range.1).max(start);
@@ -337,63 +340,63 @@ impl<'s> Reader<'s> {
         let at = self.text[start..end].match_indices(needle).map(|(i, _)| start + i).find(|at| ends_there(*at))?;
         let before = &self.text[..at];
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-        Some(Place { line: before.matches('\n').count() + 1, column, width: needle.chars().count() })
+        Some(SourceSpan { line: before.matches('\n').count() + 1, column, width: needle.chars().count() })
     }
 
     /// Reads a boolean.
-    pub fn boolean(&mut self, node: &Node, path: &str) -> Option<bool> {
+    pub fn boolean(&mut self, node: &YamlNode, path: &str) -> Option<bool> {
         match self.scalar(node, path)? {
-            Core::Bool(b) => Some(b),
-            Core::Text(t) if matches!(t.to_lowercase().as_str(), "yes" | "on" | "no" | "off") => {
+            YamlScalar::Bool(b) => Some(b),
+            YamlScalar::Text(t) if matches!(t.to_lowercase().as_str(), "yes" | "on" | "no" | "off") => {
                 let word = if matches!(t.to_lowercase().as_str(), "yes" | "on") { "true" } else { "false" };
                 self.expected(node, path, "true or false").help(format!("`{t}` is a string in YAML 1.2: write `{word}`"));
                 None
             }
             other => {
-                self.found(node, path, "true or false", &other);
+                self.invalid_value(node, path, "true or false", &other);
                 None
             }
         }
     }
 
     /// Reads an integer within inclusive bounds.
-    pub fn integer(&mut self, node: &Node, path: &str, min: i128, max: i128) -> Option<i128> {
+    pub fn integer(&mut self, node: &YamlNode, path: &str, min: i128, max: i128) -> Option<i128> {
         let what = format!("an integer from {min} to {max}");
         match self.scalar(node, path)? {
-            Core::Int(i) if (min..=max).contains(&i) => Some(i),
+            YamlScalar::Int(i) if (min..=max).contains(&i) => Some(i),
             other => {
-                self.found(node, path, &what, &other);
+                self.invalid_value(node, path, &what, &other);
                 None
             }
         }
     }
 
     /// Reads a finite number.
-    pub fn number(&mut self, node: &Node, path: &str) -> Option<f64> {
+    pub fn number(&mut self, node: &YamlNode, path: &str) -> Option<f64> {
         match self.scalar(node, path)? {
-            Core::Int(i) => Some(i as f64),
-            Core::Float(f) if f.is_finite() => Some(f),
+            YamlScalar::Int(i) => Some(i as f64),
+            YamlScalar::Float(f) if f.is_finite() => Some(f),
             other => {
-                self.found(node, path, "a finite number", &other);
+                self.invalid_value(node, path, "a finite number", &other);
                 None
             }
         }
     }
 
     /// Records that a scalar is invalid, showing its value after substitution.
-    pub fn found(&mut self, node: &Node, path: &str, what: &str, value: &Core) -> &mut Diagnostic {
+    pub fn invalid_value(&mut self, node: &YamlNode, path: &str, expectation: &str, value: &YamlScalar) -> &mut JobDiagnostic {
         let place = self.place(path, node);
-        self.error(place, path, format!("`{path}` must be {what}, found {}", describe_core(value)))
+        self.error(place, path, format!("`{path}` must be {expectation}, found {}", describe_scalar(value)))
     }
 
     /// Reads one of the `known` keywords. The `reserved` keywords are rejected as not supported yet.
-    pub fn word(&mut self, node: &Node, path: &str, known: &[&'static str], later: &[&str]) -> Option<&'static str> {
+    pub fn keyword(&mut self, node: &YamlNode, path: &str, known: &[&'static str], reserved: &[&str]) -> Option<&'static str> {
         let word = self.text(node, path)?;
         let found = known.iter().find(|k| **k == word).copied();
         if found.is_none() {
             let place = self.place(path, node);
-            if later.contains(&word.as_str()) {
-                self.not_yet(place, path, &format!("`{word}`"));
+            if reserved.contains(&word.as_str()) {
+                self.not_supported_yet(place, path, &format!("`{word}`"));
             } else {
                 let hint = did_you_mean(&word, known);
                 self.error(place, path, format!("`{path}` cannot be `{}`", shorten(&word))).help(hint);
@@ -403,21 +406,21 @@ impl<'s> Reader<'s> {
     }
 
     /// Returns the items of a list with their paths. Any other node is treated as a single item.
-    pub fn items<'n>(&mut self, node: &'n Node, path: &str) -> Vec<(String, &'n Node)> {
+    pub fn items<'n>(&mut self, node: &'n YamlNode, path: &str) -> Vec<(String, &'n YamlNode)> {
         match &node.value {
-            Yaml::List(items) => {
+            YamlValue::List(items) => {
                 let items: Vec<_> = items.iter().enumerate().map(|(i, n)| (format!("{path}[{i}]"), n)).collect();
                 for (at, item) in &items {
                     self.spans.insert(at, item.place);
                 }
                 items
             }
-            Yaml::Scalar { .. } | Yaml::Map(_) => vec![(path.to_owned(), node)],
+            YamlValue::Scalar { .. } | YamlValue::Map(_) => vec![(path.to_owned(), node)],
         }
     }
 
     /// Reads one name or a non-empty list of distinct names, such as columns or metrics.
-    pub fn names(&mut self, node: &Node, path: &str) -> Option<Vec<String>> {
+    pub fn names(&mut self, node: &YamlNode, path: &str) -> Option<Vec<String>> {
         let items = self.items(node, path);
         if items.is_empty() {
             let place = self.place(path, node);
@@ -425,34 +428,34 @@ impl<'s> Reader<'s> {
             return None;
         }
         let mut names: Vec<String> = Vec::new();
-        let mut good = true;
+        let mut valid = true;
         for (at, item) in items {
             match self.name(item, &at) {
                 Some(name) if names.contains(&name) => {
                     let place = self.place(&at, item);
                     self.error(place, &at, format!("`{name}` is listed twice"));
-                    good = false;
+                    valid = false;
                 }
                 Some(name) => names.push(name),
-                None => good = false,
+                None => valid = false,
             }
         }
-        good.then_some(names)
+        valid.then_some(names)
     }
 
     /// Reads any value as JSON.
-    pub fn json(&mut self, node: &Node, path: &str) -> Option<Value> {
+    pub fn json(&mut self, node: &YamlNode, path: &str) -> Option<Value> {
         match &node.value {
-            Yaml::Scalar { .. } => {
+            YamlValue::Scalar { .. } => {
                 let value = self.scalar(node, path)?;
                 self.json_scalar(node, path, &value)
             }
-            Yaml::List(_) => {
+            YamlValue::List(_) => {
                 let items = self.items(node, path);
                 let values: Vec<_> = items.into_iter().map(|(at, n)| self.json(n, &at)).collect();
                 values.into_iter().collect::<Option<Vec<_>>>().map(Value::Array)
             }
-            Yaml::Map(_) => {
+            YamlValue::Map(_) => {
                 let entries = self.entries(node, path)?;
                 let values: Vec<_> =
                     entries.iter().map(|e| Some((e.key.clone(), self.json(&e.value, &join(path, &e.key))?))).collect();
@@ -461,16 +464,16 @@ impl<'s> Reader<'s> {
         }
     }
 
-    fn json_scalar(&mut self, node: &Node, path: &str, value: &Core) -> Option<Value> {
+    fn json_scalar(&mut self, node: &YamlNode, path: &str, value: &YamlScalar) -> Option<Value> {
         let number = match value {
-            Core::Null => None,
-            Core::Bool(b) => Some(Value::Bool(*b)),
-            Core::Text(t) => Some(Value::String(t.clone())),
-            Core::Int(i) => i64::try_from(*i).map(Value::from).or_else(|_| u64::try_from(*i).map(Value::from)).ok(),
-            Core::Float(f) => serde_json::Number::from_f64(*f).map(Value::Number),
+            YamlScalar::Null => None,
+            YamlScalar::Bool(b) => Some(Value::Bool(*b)),
+            YamlScalar::Text(t) => Some(Value::String(t.clone())),
+            YamlScalar::Int(i) => i64::try_from(*i).map(Value::from).or_else(|_| u64::try_from(*i).map(Value::from)).ok(),
+            YamlScalar::Float(f) => serde_json::Number::from_f64(*f).map(Value::Number),
         };
         if number.is_none() {
-            self.found(node, path, "a string, a boolean or a finite 64-bit number", value);
+            self.invalid_value(node, path, "a string, a boolean or a finite 64-bit number", value);
         }
         number
     }
@@ -482,24 +485,24 @@ impl<'s> Reader<'s> {
             return path.to_owned();
         }
         let relative = path.strip_prefix("./").unwrap_or(path);
-        fold(&self.overrides.base.join(relative).to_string_lossy())
+        resolve_parent_components(&self.overrides.base.join(relative).to_string_lossy())
     }
 }
 
 /// Resolves `..` lexically by removing the preceding component. A path cannot go above the root.
-fn fold(path: &str) -> String {
+fn resolve_parent_components(path: &str) -> String {
     if !path.split('/').any(|name| name == "..") {
         return path.to_owned();
     }
-    let mut kept: Vec<&str> = Vec::new();
+    let mut components: Vec<&str> = Vec::new();
     for name in path.split('/').filter(|name| !matches!(*name, "" | ".")) {
         match name {
-            ".." => drop(kept.pop()),
-            name => kept.push(name),
+            ".." => drop(components.pop()),
+            name => components.push(name),
         }
     }
-    let end = if path.ends_with('/') && !kept.is_empty() { "/" } else { "" };
-    format!("/{}{end}", kept.join("/"))
+    let end = if path.ends_with('/') && !components.is_empty() { "/" } else { "" };
+    format!("/{}{end}", components.join("/"))
 }
 
 /// Returns whether the path starts with `scheme://`.
@@ -515,12 +518,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_above_the_job_file_are_folded_by_name() {
-        assert_eq!(fold("/jobs/a/../data/x.csv"), "/jobs/data/x.csv");
-        assert_eq!(fold("/jobs/a/../../../../etc/passwd"), "/etc/passwd");
-        assert_eq!(fold("/jobs/./a/../data/"), "/jobs/data/");
-        assert_eq!(fold("/jobs/.."), "/");
-        assert_eq!(fold("/jobs/..a/b..//c"), "/jobs/..a/b..//c");
-        assert_eq!(fold("C/no"), "C/no");
+    fn parent_components_are_resolved_lexically() {
+        assert_eq!(resolve_parent_components("/jobs/a/../data/x.csv"), "/jobs/data/x.csv");
+        assert_eq!(resolve_parent_components("/jobs/a/../../../../etc/passwd"), "/etc/passwd");
+        assert_eq!(resolve_parent_components("/jobs/./a/../data/"), "/jobs/data/");
+        assert_eq!(resolve_parent_components("/jobs/.."), "/");
+        assert_eq!(resolve_parent_components("/jobs/..a/b..//c"), "/jobs/..a/b..//c");
+        assert_eq!(resolve_parent_components("C/no"), "C/no");
     }
 }

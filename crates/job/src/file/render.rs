@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::{Diagnostic, Source};
+use super::{JobDiagnostic, JobSource};
 
 /// Maximum number of characters shown from a source line.
-const WINDOW: usize = 120;
+const MAX_EXCERPT_CHARS: usize = 120;
 
 struct Style {
     error: &'static str,
@@ -19,7 +19,7 @@ const COLOR: Style = Style { error: "\x1b[1;31m", frame: "\x1b[1;34m", bold: "\x
 
 /// Renders diagnostics, separated by blank lines and ending with a newline. Control characters from the file never
 /// reach the terminal.
-pub fn render(source: &Source, diagnostics: &[Diagnostic], color: bool) -> String {
+pub fn render(source: &JobSource, diagnostics: &[JobDiagnostic], color: bool) -> String {
     let style = if color { &COLOR } else { &PLAIN };
     let lines: Vec<&str> = source.text.strip_prefix('\u{feff}').unwrap_or(&source.text).lines().collect();
     let mut out = String::new();
@@ -27,37 +27,41 @@ pub fn render(source: &Source, diagnostics: &[Diagnostic], color: bool) -> Strin
         if i > 0 {
             out.push('\n');
         }
-        one(&mut out, &source.name, &lines, diagnostic, style);
+        render_diagnostic(&mut out, &source.name, &lines, diagnostic, style);
     }
     out
 }
 
-fn one(out: &mut String, name: &str, lines: &[&str], diagnostic: &Diagnostic, style: &Style) {
+fn render_diagnostic(out: &mut String, name: &str, lines: &[&str], diagnostic: &JobDiagnostic, style: &Style) {
     let Style { error, frame, bold, off } = style;
     // Writing to a string cannot fail.
-    let _ = writeln!(out, "{error}error{off}{bold}: {}{off}", clean(&diagnostic.message, 0));
+    let _ = writeln!(out, "{error}error{off}{bold}: {}{off}", sanitize(&diagnostic.message, 0));
     let line = diagnostic.line.checked_sub(1).and_then(|l| lines.get(l));
     let margin = " ".repeat(diagnostic.line.to_string().len());
     if let Some(line) = line {
-        let (text, before, width) = window(line, diagnostic.column, diagnostic.width);
-        let _ = writeln!(out, "{margin}{frame}-->{off} {}:{}:{}", clean(name, 0), diagnostic.line, diagnostic.column);
+        let (text, before, width) = excerpt(line, diagnostic.column, diagnostic.width);
+        let _ = writeln!(out, "{margin}{frame}-->{off} {}:{}:{}", sanitize(name, 0), diagnostic.line, diagnostic.column);
         let _ = writeln!(out, "{margin} {frame}|{off}");
         let _ = writeln!(out, "{frame}{} |{off} {text}", diagnostic.line);
         let _ = writeln!(out, "{margin} {frame}|{off} {}{error}{}{off}", " ".repeat(before), "^".repeat(width));
     } else {
-        let _ = writeln!(out, "{margin}{frame}-->{off} {}", clean(name, 0));
+        let _ = writeln!(out, "{margin}{frame}-->{off} {}", sanitize(name, 0));
     }
     if let Some(hint) = &diagnostic.hint {
-        let _ = writeln!(out, "{margin} {frame}={off} {bold}help{off}: {}", clean(hint, margin.len() + 3));
+        let _ = writeln!(out, "{margin} {frame}={off} {bold}help{off}: {}", sanitize(hint, margin.len() + 3));
     }
 }
 
 /// Returns an excerpt of the line around a span, the span's offset within the excerpt, and the width to underline.
-fn window(line: &str, column: usize, width: usize) -> (String, usize, usize) {
+fn excerpt(line: &str, column: usize, width: usize) -> (String, usize, usize) {
     let characters: Vec<char> = line.chars().collect();
     let at = column.saturating_sub(1).min(characters.len());
-    let start = if characters.len() <= WINDOW { 0 } else { at.saturating_sub(WINDOW / 3).min(characters.len() - WINDOW) };
-    let end = characters.len().min(start + WINDOW);
+    let start = if characters.len() <= MAX_EXCERPT_CHARS {
+        0
+    } else {
+        at.saturating_sub(MAX_EXCERPT_CHARS / 3).min(characters.len() - MAX_EXCERPT_CHARS)
+    };
+    let end = characters.len().min(start + MAX_EXCERPT_CHARS);
     let mut text: String = characters[start..end].iter().copied().map(printable).collect();
     let mut before = at - start;
     if start > 0 {
@@ -83,7 +87,7 @@ fn printable(c: char) -> char {
 }
 
 /// Replaces unprintable characters and indents all lines after the first.
-fn clean(text: &str, indent: usize) -> String {
+fn sanitize(text: &str, indent: usize) -> String {
     let lines: Vec<String> = text.lines().map(|l| l.chars().map(printable).collect()).collect();
     lines.join(&format!("\n{}", " ".repeat(indent)))
 }

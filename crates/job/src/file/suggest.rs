@@ -1,12 +1,12 @@
 //! "Did you mean" suggestions for unknown names.
 
-use sheaf_learn::suggest::nearest;
+use sheaf_learn::suggest::closest_name;
 
-pub use sheaf_learn::suggest::folded;
+pub use sheaf_learn::suggest::normalize_name;
 
 /// Returns a hint with the closest known name, or with all known names if none is close.
 pub fn did_you_mean(name: &str, known: &[&str]) -> String {
-    match nearest(name, known.iter().copied()) {
+    match closest_name(name, known.iter().copied()) {
         Some(candidate) => format!("did you mean `{candidate}`?"),
         None if known.is_empty() => "there are none".into(),
         None => format!("expected one of: {}", known.join(", ")),
@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_answered_and_a_stranger_gets_the_list() {
+    fn suggests_a_close_match_or_lists_known_names() {
         assert_eq!(did_you_mean("colums", &["columns", "checks"]), "did you mean `columns`?");
         assert_eq!(did_you_mean("banana", &["columns", "checks"]), "expected one of: columns, checks");
         assert_eq!(did_you_mean("banana", &[]), "there are none");

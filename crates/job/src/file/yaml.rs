@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Span};
 
-use super::{Diagnostic, MAX_BYTES, Place};
+use super::{JobDiagnostic, MAX_BYTES, SourceSpan};
 
 /// Maximum nesting depth of lists and maps.
 pub const MAX_DEPTH: usize = 64;
@@ -18,24 +18,24 @@ const MAX_TEXT: usize = 4 * MAX_BYTES;
 
 /// A YAML value with its source location.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Node {
-    pub place: Place,
+pub struct YamlNode {
+    pub place: SourceSpan,
     /// The half-open range of character indices that the value occupies in the source.
     pub range: (usize, usize),
-    pub value: Yaml,
+    pub value: YamlValue,
 }
 
 /// The content of a node.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Yaml {
-    Scalar { text: String, style: Style },
-    List(Vec<Node>),
-    Map(Vec<Entry>),
+pub enum YamlValue {
+    Scalar { text: String, style: YamlScalarStyle },
+    List(Vec<YamlNode>),
+    Map(Vec<YamlEntry>),
 }
 
 /// The syntax of a scalar. Only plain scalars can resolve to a type other than string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Style {
+pub enum YamlScalarStyle {
     Plain,
     Quoted,
     Block,
@@ -43,15 +43,15 @@ pub enum Style {
 
 /// A `key: value` entry of a map.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Entry {
+pub struct YamlEntry {
     pub key: String,
-    pub place: Place,
-    pub value: Node,
+    pub place: SourceSpan,
+    pub value: YamlNode,
 }
 
 /// A scalar resolved according to the YAML core schema.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Core {
+pub enum YamlScalar {
     Null,
     Bool(bool),
     Int(i128),
@@ -59,37 +59,37 @@ pub enum Core {
     Text(String),
 }
 
-impl Node {
+impl YamlNode {
     /// Returns true for `~`, `null` and an empty value.
     pub fn is_null(&self) -> bool {
-        matches!(&self.value, Yaml::Scalar { text, style: Style::Plain } if core(text) == Core::Null)
+        matches!(&self.value, YamlValue::Scalar { text, style: YamlScalarStyle::Plain } if resolve_scalar(text) == YamlScalar::Null)
     }
 
     /// Returns the entry for `key`, if this node is a map that contains it.
-    pub fn entry(&self, key: &str) -> Option<&Entry> {
-        let Yaml::Map(entries) = &self.value else { return None };
+    pub fn entry(&self, key: &str) -> Option<&YamlEntry> {
+        let YamlValue::Map(entries) = &self.value else { return None };
         entries.iter().find(|entry| entry.key == key)
     }
 
     /// Describes the value for an error message.
     pub fn describe(&self) -> String {
         match &self.value {
-            Yaml::List(_) => "a list".into(),
-            Yaml::Map(_) => "a map".into(),
-            Yaml::Scalar { text, style: Style::Plain } => describe_core(&core(text)),
-            Yaml::Scalar { text, .. } => describe_core(&Core::Text(text.clone())),
+            YamlValue::List(_) => "a list".into(),
+            YamlValue::Map(_) => "a map".into(),
+            YamlValue::Scalar { text, style: YamlScalarStyle::Plain } => describe_scalar(&resolve_scalar(text)),
+            YamlValue::Scalar { text, .. } => describe_scalar(&YamlScalar::Text(text.clone())),
         }
     }
 }
 
 /// Describes a scalar for an error message.
-pub fn describe_core(value: &Core) -> String {
+pub fn describe_scalar(value: &YamlScalar) -> String {
     match value {
-        Core::Null => "nothing".into(),
-        Core::Bool(b) => format!("`{b}`"),
-        Core::Int(i) => format!("the number {i}"),
-        Core::Float(f) => format!("the number {f}"),
-        Core::Text(t) => format!("the string `{}`", shorten(t)),
+        YamlScalar::Null => "nothing".into(),
+        YamlScalar::Bool(b) => format!("`{b}`"),
+        YamlScalar::Int(i) => format!("the number {i}"),
+        YamlScalar::Float(f) => format!("the number {f}"),
+        YamlScalar::Text(t) => format!("the string `{}`", shorten(t)),
     }
 }
 
@@ -104,18 +104,18 @@ pub fn shorten(text: &str) -> String {
 }
 
 /// Resolves a plain scalar (YAML 1.2.2, section 10.3.2).
-pub fn core(text: &str) -> Core {
+pub fn resolve_scalar(text: &str) -> YamlScalar {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Core::Null,
-        "true" | "True" | "TRUE" => return Core::Bool(true),
-        "false" | "False" | "FALSE" => return Core::Bool(false),
-        ".nan" | ".NaN" | ".NAN" => return Core::Float(f64::NAN),
+        "" | "~" | "null" | "Null" | "NULL" => return YamlScalar::Null,
+        "true" | "True" | "TRUE" => return YamlScalar::Bool(true),
+        "false" | "False" | "FALSE" => return YamlScalar::Bool(false),
+        ".nan" | ".NaN" | ".NAN" => return YamlScalar::Float(f64::NAN),
         _ => {}
     }
-    number(text).unwrap_or_else(|| Core::Text(text.to_owned()))
+    number(text).unwrap_or_else(|| YamlScalar::Text(text.to_owned()))
 }
 
-fn number(text: &str) -> Option<Core> {
+fn number(text: &str) -> Option<YamlScalar> {
     if let Some(digits) = text.strip_prefix("0x") {
         return radix(digits, 16);
     }
@@ -128,21 +128,21 @@ fn number(text: &str) -> Option<Core> {
         _ => (false, text),
     };
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") {
-        return Some(Core::Float(if negative { f64::NEG_INFINITY } else { f64::INFINITY }));
+        return Some(YamlScalar::Float(if negative { f64::NEG_INFINITY } else { f64::INFINITY }));
     }
     let digits = |s: &str| s.len() - s.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let whole = digits(unsigned);
-    let mut rest = &unsigned[whole..];
-    if rest.is_empty() && whole > 0 {
+    let integer_digits = digits(unsigned);
+    let mut rest = &unsigned[integer_digits..];
+    if rest.is_empty() && integer_digits > 0 {
         // An integer that overflows 128 bits becomes a float, which callers that require an integer reject.
-        return text.parse().map(Core::Int).or_else(|_| text.parse().map(Core::Float)).ok();
+        return text.parse().map(YamlScalar::Int).or_else(|_| text.parse().map(YamlScalar::Float)).ok();
     }
     let mut fraction = 0;
     if let Some(after) = rest.strip_prefix('.') {
         fraction = digits(after);
         rest = &after[fraction..];
     }
-    if whole + fraction == 0 {
+    if integer_digits + fraction == 0 {
         return None;
     }
     if let Some(exponent) = rest.strip_prefix(['e', 'E']) {
@@ -152,20 +152,20 @@ fn number(text: &str) -> Option<Core> {
         }
         rest = "";
     }
-    if rest.is_empty() { text.parse().map(Core::Float).ok() } else { None }
+    if rest.is_empty() { text.parse().map(YamlScalar::Float).ok() } else { None }
 }
 
-fn radix(digits: &str, radix: u32) -> Option<Core> {
+fn radix(digits: &str, radix: u32) -> Option<YamlScalar> {
     if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
         return None;
     }
-    i128::from_str_radix(digits, radix).map(Core::Int).ok()
+    i128::from_str_radix(digits, radix).map(YamlScalar::Int).ok()
 }
 
 /// Parses a single YAML document. Returns `None` after a fatal error. Other errors, such as a duplicate key, are
 /// recorded, and the first value is retained.
-pub fn parse(text: &str, diagnostics: &mut Vec<Diagnostic>) -> Option<Node> {
-    let mut builder = Builder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), nodes: 0, text: 0, root: None };
+pub fn parse(text: &str, diagnostics: &mut Vec<JobDiagnostic>) -> Option<YamlNode> {
+    let mut builder = TreeBuilder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), nodes: 0, text: 0, root: None };
     match builder.run(text) {
         Ok(()) => builder.root,
         Err(fatal) => {
@@ -175,36 +175,36 @@ pub fn parse(text: &str, diagnostics: &mut Vec<Diagnostic>) -> Option<Node> {
     }
 }
 
-enum Frame {
+enum OpenCollection {
     List {
-        start: (Marker, Place),
+        start: (Marker, SourceSpan),
         anchor: usize,
-        items: Vec<Node>,
+        items: Vec<YamlNode>,
     },
     Map {
-        start: (Marker, Place),
+        start: (Marker, SourceSpan),
         anchor: usize,
-        entries: Vec<Entry>,
-        seen: BTreeMap<String, Place>,
-        key: Option<(String, Place)>,
+        entries: Vec<YamlEntry>,
+        seen: BTreeMap<String, SourceSpan>,
+        key: Option<(String, SourceSpan)>,
     },
 }
 
-struct Builder<'d> {
-    diagnostics: &'d mut Vec<Diagnostic>,
-    frames: Vec<Frame>,
-    anchors: BTreeMap<usize, Node>,
+struct TreeBuilder<'d> {
+    diagnostics: &'d mut Vec<JobDiagnostic>,
+    frames: Vec<OpenCollection>,
+    anchors: BTreeMap<usize, YamlNode>,
     nodes: usize,
     text: usize,
-    root: Option<Node>,
+    root: Option<YamlNode>,
 }
 
-impl Builder<'_> {
-    fn run(&mut self, text: &str) -> Result<(), Diagnostic> {
-        let start = Place { line: 1, column: 1, width: 1 };
+impl TreeBuilder<'_> {
+    fn run(&mut self, text: &str) -> Result<(), JobDiagnostic> {
+        let start = SourceSpan { line: 1, column: 1, width: 1 };
         if text.len() > MAX_BYTES {
             let message = format!("the file has {} bytes, but at most {MAX_BYTES} are allowed", text.len());
-            return Err(Diagnostic::new(Place::default(), "", message));
+            return Err(JobDiagnostic::new(SourceSpan::default(), "", message));
         }
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut parser = Parser::new_from_str(text);
@@ -214,7 +214,11 @@ impl Builder<'_> {
             if matches!(event, Event::DocumentStart(_)) {
                 documents += 1;
                 if documents > 1 {
-                    return Err(Diagnostic::new(place(&span), "", "found a second YAML document; a job file must contain only one"));
+                    return Err(JobDiagnostic::new(
+                        place(&span),
+                        "",
+                        "found a second YAML document; a job file must contain only one",
+                    ));
                 }
             }
             self.event(event, &span)?;
@@ -222,38 +226,38 @@ impl Builder<'_> {
         match &self.root {
             Some(root) if !root.is_null() => Ok(()),
             _ => {
-                let mut empty = Diagnostic::new(start, "", "the file is empty");
+                let mut empty = JobDiagnostic::new(start, "", "the file is empty");
                 empty.help("a job starts with `version: 1`, `name:` and `tables:`");
                 Err(empty)
             }
         }
     }
 
-    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), Diagnostic> {
+    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), JobDiagnostic> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let mut style = match style {
-                    ScalarStyle::Plain => Style::Plain,
-                    ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => Style::Quoted,
-                    ScalarStyle::Literal | ScalarStyle::Folded => Style::Block,
+                    ScalarStyle::Plain => YamlScalarStyle::Plain,
+                    ScalarStyle::SingleQuoted | ScalarStyle::DoubleQuoted => YamlScalarStyle::Quoted,
+                    ScalarStyle::Literal | ScalarStyle::Folded => YamlScalarStyle::Block,
                 };
                 if let Some(tag) = tag {
                     if !(tag.is_yaml_core_schema() && tag.suffix == "str") {
                         return Err(tag_error(span));
                     }
-                    style = Style::Quoted;
+                    style = YamlScalarStyle::Quoted;
                 }
                 self.scalar(text.into_owned(), style, anchor, span)
             }
             Event::SequenceStart(anchor, tag) => {
                 self.open(tag.is_some(), span)?;
-                self.frames.push(Frame::List { start: (span.start, place(span)), anchor, items: Vec::new() });
+                self.frames.push(OpenCollection::List { start: (span.start, place(span)), anchor, items: Vec::new() });
                 Ok(())
             }
             Event::MappingStart(anchor, tag) => {
                 self.open(tag.is_some(), span)?;
                 let start = (span.start, place(span));
-                self.frames.push(Frame::Map { start, anchor, entries: Vec::new(), seen: BTreeMap::new(), key: None });
+                self.frames.push(OpenCollection::Map { start, anchor, entries: Vec::new(), seen: BTreeMap::new(), key: None });
                 Ok(())
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(span),
@@ -262,106 +266,112 @@ impl Builder<'_> {
         }
     }
 
-    fn scalar(&mut self, text: String, style: Style, anchor: usize, span: &Span) -> Result<(), Diagnostic> {
-        if let Some(Frame::Map { key: key @ None, .. }) = self.frames.last_mut() {
-            if style == Style::Plain && text == "<<" {
-                let mut error = Diagnostic::new(place(span), "", "merge keys (`<<`) are not supported");
+    fn scalar(&mut self, text: String, style: YamlScalarStyle, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
+        if let Some(OpenCollection::Map { key: key @ None, .. }) = self.frames.last_mut() {
+            if style == YamlScalarStyle::Plain && text == "<<" {
+                let mut error = JobDiagnostic::new(place(span), "", "merge keys (`<<`) are not supported");
                 error.help("list the keys explicitly, or use an alias (`*name`) for an entire value");
                 return Err(error);
             }
             *key = Some((text, place(span)));
             return Ok(());
         }
-        self.charge(1, text.len(), span)?;
-        let node =
-            Node { place: place(span), range: (span.start.index(), span.end.index()), value: Yaml::Scalar { text, style } };
-        self.remember(anchor, &node, span)?;
+        self.count_toward_limits(1, text.len(), span)?;
+        let node = YamlNode {
+            place: place(span),
+            range: (span.start.index(), span.end.index()),
+            value: YamlValue::Scalar { text, style },
+        };
+        self.store_anchor(anchor, &node, span)?;
         self.attach(node);
         Ok(())
     }
 
-    fn open(&mut self, tagged: bool, span: &Span) -> Result<(), Diagnostic> {
+    fn open(&mut self, tagged: bool, span: &Span) -> Result<(), JobDiagnostic> {
         if tagged {
             return Err(tag_error(span));
         }
-        if matches!(self.frames.last(), Some(Frame::Map { key: None, .. })) {
-            return Err(Diagnostic::new(place(span), "", "a key must be a string, not a list or a map"));
+        if matches!(self.frames.last(), Some(OpenCollection::Map { key: None, .. })) {
+            return Err(JobDiagnostic::new(place(span), "", "a key must be a string, not a list or a map"));
         }
         if self.frames.len() >= MAX_DEPTH {
-            return Err(Diagnostic::new(place(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
+            return Err(JobDiagnostic::new(place(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
         }
-        self.charge(1, 0, span)
+        self.count_toward_limits(1, 0, span)
     }
 
-    fn close(&mut self, span: &Span) -> Result<(), Diagnostic> {
+    fn close(&mut self, span: &Span) -> Result<(), JobDiagnostic> {
         let (start, place, anchor, value) = match self.frames.pop() {
-            Some(Frame::List { start: (start, place), anchor, items }) => (start, place, anchor, Yaml::List(items)),
-            Some(Frame::Map { start: (start, place), anchor, entries, .. }) => (start, place, anchor, Yaml::Map(entries)),
-            None => return Err(Diagnostic::new(self::place(span), "", "unexpected end of a list or map")),
+            Some(OpenCollection::List { start: (start, place), anchor, items }) => (start, place, anchor, YamlValue::List(items)),
+            Some(OpenCollection::Map { start: (start, place), anchor, entries, .. }) => {
+                (start, place, anchor, YamlValue::Map(entries))
+            }
+            None => return Err(JobDiagnostic::new(self::place(span), "", "unexpected end of a list or map")),
         };
-        let node = Node { place, range: (start.index(), span.end.index()), value };
-        self.remember(anchor, &node, span)?;
+        let node = YamlNode { place, range: (start.index(), span.end.index()), value };
+        self.store_anchor(anchor, &node, span)?;
         self.attach(node);
         Ok(())
     }
 
-    fn alias(&mut self, anchor: usize, span: &Span) -> Result<(), Diagnostic> {
-        if matches!(self.frames.last(), Some(Frame::Map { key: None, .. })) {
-            return Err(Diagnostic::new(place(span), "", "a key must be a string, not an alias"));
+    fn alias(&mut self, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
+        if matches!(self.frames.last(), Some(OpenCollection::Map { key: None, .. })) {
+            return Err(JobDiagnostic::new(place(span), "", "a key must be a string, not an alias"));
         }
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(Diagnostic::new(place(span), "", "the alias is inside the value that it refers to"));
+            return Err(JobDiagnostic::new(place(span), "", "the alias is inside the value that it refers to"));
         };
         let (nodes, text, height) = measure(&node);
         if self.frames.len() + height > MAX_DEPTH {
-            return Err(Diagnostic::new(
+            return Err(JobDiagnostic::new(
                 place(span),
                 "",
                 format!("expanding this alias nests values deeper than {MAX_DEPTH} levels"),
             ));
         }
-        self.charge(nodes, text, span)?;
+        self.count_toward_limits(nodes, text, span)?;
         self.attach(node);
         Ok(())
     }
 
     /// Stores a copy of an anchored node for later aliases. The copy counts toward the limits, so nested anchors cannot
     /// multiply memory use.
-    fn remember(&mut self, anchor: usize, node: &Node, span: &Span) -> Result<(), Diagnostic> {
+    fn store_anchor(&mut self, anchor: usize, node: &YamlNode, span: &Span) -> Result<(), JobDiagnostic> {
         if anchor > 0 {
             let (nodes, text, _) = measure(node);
-            self.charge(nodes, text, span)?;
+            self.count_toward_limits(nodes, text, span)?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(())
     }
 
-    fn charge(&mut self, nodes: usize, text: usize, span: &Span) -> Result<(), Diagnostic> {
+    fn count_toward_limits(&mut self, nodes: usize, text: usize, span: &Span) -> Result<(), JobDiagnostic> {
         self.nodes += nodes;
         self.text += text;
         if self.nodes > MAX_NODES || self.text > MAX_TEXT {
             let message = format!("more than {MAX_NODES} values or {MAX_TEXT} bytes of text (aliases expanded)");
-            return Err(Diagnostic::new(place(span), "", message));
+            return Err(JobDiagnostic::new(place(span), "", message));
         }
         Ok(())
     }
 
-    fn attach(&mut self, node: Node) {
+    fn attach(&mut self, node: YamlNode) {
         match self.frames.last_mut() {
             None => self.root = Some(node),
-            Some(Frame::List { items, .. }) => items.push(node),
-            Some(Frame::Map { entries, seen, key, .. }) => {
+            Some(OpenCollection::List { items, .. }) => items.push(node),
+            Some(OpenCollection::Map { entries, seen, key, .. }) => {
                 let (key, place) = key.take().expect("a value follows its key: a frame without key takes scalars as keys");
                 match seen.get(&key) {
                     Some(first) => {
-                        let message = format!("duplicate key `{key}`; it first appears on line {}, column {}", first.line, first.column);
-                        let mut error = Diagnostic::new(place, key, message);
+                        let message =
+                            format!("duplicate key `{key}`; it first appears on line {}, column {}", first.line, first.column);
+                        let mut error = JobDiagnostic::new(place, key, message);
                         error.help("keep one of them");
                         self.diagnostics.push(error);
                     }
                     None => {
                         seen.insert(key.clone(), place);
-                        entries.push(Entry { key, place, value: node });
+                        entries.push(YamlEntry { key, place, value: node });
                     }
                 }
             }
@@ -370,34 +380,34 @@ impl Builder<'_> {
 }
 
 /// Returns the node count, the total size of scalars and keys in bytes, and the height of a tree.
-fn measure(node: &Node) -> (usize, usize, usize) {
-    let join = |(nodes, text, height): (usize, usize, usize), child: &Node, key: usize| {
+fn measure(node: &YamlNode) -> (usize, usize, usize) {
+    let join = |(nodes, text, height): (usize, usize, usize), child: &YamlNode, key: usize| {
         let (n, t, h) = measure(child);
         (nodes + n, text + t + key, height.max(h + 1))
     };
     match &node.value {
-        Yaml::Scalar { text, .. } => (1, text.len(), 0),
-        Yaml::List(items) => items.iter().fold((1, 0, 1), |sum, item| join(sum, item, 0)),
-        Yaml::Map(entries) => entries.iter().fold((1, 0, 1), |sum, entry| join(sum, &entry.value, entry.key.len())),
+        YamlValue::Scalar { text, .. } => (1, text.len(), 0),
+        YamlValue::List(items) => items.iter().fold((1, 0, 1), |sum, item| join(sum, item, 0)),
+        YamlValue::Map(entries) => entries.iter().fold((1, 0, 1), |sum, entry| join(sum, &entry.value, entry.key.len())),
     }
 }
 
-fn place(span: &Span) -> Place {
+fn place(span: &Span) -> SourceSpan {
     let width = if span.start.line() == span.end.line() { span.len().max(1) } else { 1 };
-    Place { line: span.start.line(), column: span.start.col() + 1, width }
+    SourceSpan { line: span.start.line(), column: span.start.col() + 1, width }
 }
 
-fn tag_error(span: &Span) -> Diagnostic {
-    let mut error = Diagnostic::new(place(span), "", "tags (`!…`) are not supported");
+fn tag_error(span: &Span) -> JobDiagnostic {
+    let mut error = JobDiagnostic::new(place(span), "", "tags (`!…`) are not supported");
     error.help("quote the value if it is a string");
     error
 }
 
-fn scan_error(error: &ScanError, text: &str) -> Diagnostic {
+fn scan_error(error: &ScanError, text: &str) -> JobDiagnostic {
     let marker = error.marker();
     let lines = text.lines().count().max(1);
-    let place = Place { line: marker.line().clamp(1, lines), column: marker.col() + 1, width: 1 };
-    let mut diagnostic = Diagnostic::new(place, "", format!("not valid YAML: {}", error.info()));
+    let place = SourceSpan { line: marker.line().clamp(1, lines), column: marker.col() + 1, width: 1 };
+    let mut diagnostic = JobDiagnostic::new(place, "", format!("not valid YAML: {}", error.info()));
     let line = text.lines().nth(place.line - 1).unwrap_or_default();
     if error.info().contains("unknown anchor") {
         diagnostic.help("`*name` refers to a value that was marked with `&name` earlier; quote it if it is a string");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use arrow_schema::DataType;
 
 use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimeBounds, TimedTable};
-use crate::features::zone::Zone;
+use crate::features::zone::TimeZoneSpec;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
 /// Number of weeks from 1970 to 2100, the period that is searched for offset changes.
@@ -15,8 +15,8 @@ const WEEKS: i64 = 6_784;
 pub(super) struct WeeklyOffsets(Vec<i32>);
 
 impl WeeklyOffsets {
-    pub(super) fn of(zone: Zone) -> Self {
-        Self((0..WEEKS).map(|week| zone.ahead(week * 7 * DAY_SECONDS)).collect())
+    pub(super) fn from_zone(zone: TimeZoneSpec) -> Self {
+        Self((0..WEEKS).map(|week| zone.utc_offset(week * 7 * DAY_SECONDS)).collect())
     }
 
     /// Returns each amount, in seconds and other than 0, by which the clocks can go forward within `days` days.
@@ -49,7 +49,7 @@ pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -
     }
     spec.tables().find_map(|table| {
         let DataType::Timestamp(_, Some(zone)) = stored(&table.name, &table.time)? else { return None };
-        let offsets = WeeklyOffsets::of(Zone::read(&zone)?).0;
+        let offsets = WeeklyOffsets::from_zone(TimeZoneSpec::parse(&zone)?).0;
         // A constant offset moves midnight, which matters only where dates are compared with timestamps.
         let matters = offsets.iter().any(|offset| *offset != offsets[0] || (has_dates && *offset != 0));
         matters.then(|| {
@@ -69,8 +69,10 @@ pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bou
     let has_only_midnights = |table: &TimedTable| {
         let DataType::Timestamp(_, zone) = stored(&table.name, &table.time)? else { return None };
         let bounds = bounds(&table.name, &table.time);
-        let mut zones = [Some("UTC"), zone.as_deref(), spec.zone.as_deref()].into_iter().flatten().filter_map(Zone::read);
-        let is_midnight = |zone: Zone, second: i64| second.saturating_add(zone.ahead(second).into()) % DAY_SECONDS == 0;
+        let mut zones =
+            [Some("UTC"), zone.as_deref(), spec.zone.as_deref()].into_iter().flatten().filter_map(TimeZoneSpec::parse);
+        let is_midnight =
+            |zone: TimeZoneSpec, second: i64| second.saturating_add(zone.utc_offset(second).into()) % DAY_SECONDS == 0;
         Some(!bounds.is_empty() && zones.any(|zone| bounds.iter().all(|second| is_midnight(zone, *second))))
     };
     if has_only_midnights(&spec.rows) != Some(false) {
@@ -94,8 +96,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shifts_are_those_of_the_zone() {
-        let shifts = |zone, days| Zone::read(zone).map(|zone| Vec::from_iter(WeeklyOffsets::of(zone).possible_shifts(days)));
+    fn possible_shifts_match_the_zone_rules() {
+        let shifts = |zone, days| {
+            TimeZoneSpec::parse(zone).map(|zone| Vec::from_iter(WeeklyOffsets::from_zone(zone).possible_shifts(days)))
+        };
         assert_eq!(shifts("Europe/Berlin", 1), Some(vec![-3600, 3600]));
         assert_eq!(shifts("Australia/Lord_Howe", 30), Some(vec![-3600, -1800, 1800, 3600]));
         assert_eq!(shifts("Asia/Kolkata", 7), Some(Vec::new()));

@@ -12,9 +12,9 @@ mod timeline;
 use arrow_schema::DataType;
 use serde::{Deserialize, Serialize};
 
-use crate::features::zone::Zone;
-use crate::length::Length;
-use crate::{JobError, Table};
+use crate::duration::JobDuration;
+use crate::features::zone::TimeZoneSpec;
+use crate::{JobError, TableSpec};
 
 /// The name of the section and of its view.
 pub const NAME: &str = "history";
@@ -54,27 +54,27 @@ pub(crate) struct EventSource {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum EventFeature {
     /// The number of events in a window.
-    Count(Lookback),
+    Count(LookbackWindow),
     /// An aggregate of a column over a window. `function` is its name in job files.
-    Aggregate { function: String, column: String, window: Lookback },
+    Aggregate { function: String, column: String, window: LookbackWindow },
     /// The latest value of a column that is not null.
     Last(String),
     /// The days since the latest event.
     Since,
     /// The value of a column at an exact distance before the row.
-    Lag { column: String, by: Lookback },
+    Lag { column: String, by: LookbackWindow },
 }
 
 /// A duration before a row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lookback {
+pub(crate) struct LookbackWindow {
     /// The duration as written in the job file. It is the suffix of the column names.
     name: String,
     /// The duration as a SQL interval and in seconds; absent for `all`.
     length: Option<(String, u64)>,
 }
 
-impl Lookback {
+impl LookbackWindow {
     /// Returns the window over all earlier events.
     pub(crate) fn all() -> Self {
         Self { name: "all".into(), length: None }
@@ -82,7 +82,7 @@ impl Lookback {
 
     /// Parses a duration such as `30d` or `12h`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        Length::read(text).map(|length| Self { name: text.to_owned(), length: Some((length.sql, length.seconds)) })
+        JobDuration::parse(text).map(|length| Self { name: text.to_owned(), length: Some((length.sql, length.seconds)) })
     }
 
     /// Returns the number of calendar days, if the duration was written in days or weeks.
@@ -102,7 +102,7 @@ impl EventFeature {
         }
     }
 
-    fn lookback(&self) -> Option<&Lookback> {
+    fn lookback(&self) -> Option<&LookbackWindow> {
         match self {
             Self::Count(window) | Self::Aggregate { window, .. } | Self::Lag { by: window, .. } => Some(window),
             Self::Last(_) | Self::Since => None,
@@ -127,11 +127,11 @@ pub struct TypedHistory {
 
 impl HistorySpec {
     /// Returns the view that a job stores.
-    pub(crate) fn to_view(&self) -> Result<Table, JobError> {
+    pub(crate) fn to_view(&self) -> Result<TableSpec, JobError> {
         let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
         let generic = self.to_sql(&|_, _| None)?.sql;
         let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
-        Ok(Table { made: names.collect(), ..Table::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic}")) })
+        Ok(TableSpec { made: names.collect(), ..TableSpec::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic}")) })
     }
 
     /// Returns the specification in a view's SQL, or `None` for any other view.
@@ -167,9 +167,9 @@ impl HistorySpec {
     /// West of Greenwich, that is the local midnight. It is never before `date`, the midnight in UTC, which dates are cast to.
     pub(crate) fn find_cutoff(&self, date: i64) -> i64 {
         const SECOND_NS: i64 = 1_000_000_000;
-        let Some(zone) = self.zone.as_deref().and_then(Zone::read) else { return date };
+        let Some(zone) = self.zone.as_deref().and_then(TimeZoneSpec::parse) else { return date };
         // The clocks may change between the two midnights.
-        let offsets = [0, calendar::DAY_SECONDS].map(|later| zone.ahead(date.div_euclid(SECOND_NS) + later));
+        let offsets = [0, calendar::DAY_SECONDS].map(|later| zone.utc_offset(date.div_euclid(SECOND_NS) + later));
         date.saturating_sub(i64::from(offsets[0].min(offsets[1]).min(0)) * SECOND_NS)
     }
 

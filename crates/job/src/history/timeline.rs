@@ -7,9 +7,9 @@
 
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
-use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, Lookback, NAME, quote_name, quote_string};
+use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, quote_name, quote_string};
 use crate::JobError;
-use crate::features::zone::Zone;
+use crate::features::zone::TimeZoneSpec;
 
 /// Helper columns of the timeline.
 const TIME: &str = "__history_time";
@@ -20,11 +20,11 @@ const ARGUMENT: &str = "__history_";
 /// Generates the view's SQL.
 pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result<String, JobError> {
     let zone_name = spec.zone.as_deref().unwrap_or("UTC");
-    let zone = Zone::read(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
+    let zone = TimeZoneSpec::parse(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
     let mut timeline = Timeline {
         rows: ColumnReader { table: &spec.rows, types },
         zone: quote_string(zone_name),
-        offsets: (zone_name != "UTC").then(|| WeeklyOffsets::of(zone)),
+        offsets: (zone_name != "UTC").then(|| WeeklyOffsets::from_zone(zone)),
         arguments: Vec::new(),
         features: Vec::new(),
         branches: String::new(),
@@ -130,7 +130,7 @@ impl Timeline<'_> {
                 null_without_time(&format!("({})['value']", self.over("max", argument, axis, "UNBOUNDED", "CURRENT ROW")))
             }
             EventFeature::Since => {
-                format!("(CAST({axis} AS BIGINT) - {}) / 86400e9", self.aggregate("max", argument, &Lookback::all(), axis))
+                format!("(CAST({axis} AS BIGINT) - {}) / 86400e9", self.aggregate("max", argument, &LookbackWindow::all(), axis))
             }
             EventFeature::Lag { by, .. } => self.for_each_length(by, axis, |interval| {
                 let at = format!("INTERVAL '{interval} -1 nanoseconds'");
@@ -139,7 +139,7 @@ impl Timeline<'_> {
         }
     }
 
-    fn aggregate(&self, function: &str, argument: &str, window: &Lookback, axis: &str) -> String {
+    fn aggregate(&self, function: &str, argument: &str, window: &LookbackWindow, axis: &str) -> String {
         if window.length.is_none() {
             return null_without_time(&self.over(function, argument, axis, "UNBOUNDED", "CURRENT ROW"));
         }
@@ -155,7 +155,7 @@ impl Timeline<'_> {
     /// A frame has a fixed length, but calendar days do not. So there is a frame for each length that they can have in the
     /// time zone, and every row picks its own. Ordering by local time instead would show later events to a row in the hour
     /// that is repeated in autumn.
-    fn for_each_length(&self, lookback: &Lookback, axis: &str, windowed: impl Fn(&str) -> String) -> String {
+    fn for_each_length(&self, lookback: &LookbackWindow, axis: &str, windowed: impl Fn(&str) -> String) -> String {
         let interval = lookback.length.as_ref().map_or("", |(interval, _)| interval.as_str());
         let calendar = self.offsets.as_ref().filter(|_| axis == TIME).zip(lookback.calendar_days());
         let Some((offsets, days)) = calendar else { return windowed(interval) };

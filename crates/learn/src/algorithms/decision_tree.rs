@@ -1,21 +1,21 @@
 //! The decision tree learner (CART).
 
-use super::forests::{Forest, Line, SINGLE, build, entry, from_params};
-use super::gradient_boosting::{CLASSES, NUMBERS};
-use crate::kernels::Level;
-use crate::registry::Entry;
-use crate::shard::Schema;
+use super::forests::{ForestEntry, ForestKind, SINGLE_TREE_PARAMS, build, forest_entry, from_params};
+use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
+use crate::kernels::SimdLevel;
+use crate::registry::RegistryEntry;
+use crate::shard::EncodedSchema;
 
 /// The registry entry.
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: RegistryEntry = RegistryEntry {
     details: &["explain", "leaves", "staged"],
-    ..entry(Line {
+    ..forest_entry(ForestEntry {
         name: "decision_tree",
         summary: "a single decision tree for classification or regression",
-        same: &["cart", "tree"],
-        answers: &[("DecisionTreeClassifier", CLASSES), ("DecisionTreeRegressor", NUMBERS)],
-        params: SINGLE,
-        build: |spec, level| build(Forest::Single, spec, level),
-        check: |params| from_params(Forest::Single, params, &Schema::default(), Level::detect()).map(|_| ()),
+        aliases: &["cart", "tree"],
+        external_estimators: &[("DecisionTreeClassifier", CLASSIFIER_HINT), ("DecisionTreeRegressor", REGRESSOR_HINT)],
+        params: SINGLE_TREE_PARAMS,
+        build: |spec, level| build(ForestKind::Single, spec, level),
+        check: |params| from_params(ForestKind::Single, params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ()),
     })
 };

@@ -1,19 +1,19 @@
 //! Extremely randomized trees (P. Geurts, D. Ernst and L. Wehenkel, 2006). Each node tries one random threshold per
 //! feature.
 
-use super::forests::{Forest, Line, MANY, build, entry, from_params};
-use super::gradient_boosting::{CLASSES, NUMBERS};
-use crate::kernels::Level;
-use crate::registry::Entry;
-use crate::shard::Schema;
+use super::forests::{ENSEMBLE_PARAMS, ForestEntry, ForestKind, build, forest_entry, from_params};
+use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
+use crate::kernels::SimdLevel;
+use crate::registry::RegistryEntry;
+use crate::shard::EncodedSchema;
 
 /// The registry entry.
-pub const ENTRY: Entry = entry(Line {
+pub const ENTRY: RegistryEntry = forest_entry(ForestEntry {
     name: "extra_trees",
     summary: "extremely randomized trees: an ensemble of trees with random split thresholds",
-    same: &["extremely_randomized_trees", "xrt"],
-    answers: &[("ExtraTreesClassifier", CLASSES), ("ExtraTreesRegressor", NUMBERS)],
-    params: MANY,
-    build: |spec, level| build(Forest::Extra, spec, level),
-    check: |params| from_params(Forest::Extra, params, &Schema::default(), Level::detect()).map(|_| ()),
+    aliases: &["extremely_randomized_trees", "xrt"],
+    external_estimators: &[("ExtraTreesClassifier", CLASSIFIER_HINT), ("ExtraTreesRegressor", REGRESSOR_HINT)],
+    params: ENSEMBLE_PARAMS,
+    build: |spec, level| build(ForestKind::Extra, spec, level),
+    check: |params| from_params(ForestKind::Extra, params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ()),
 });

@@ -11,26 +11,29 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::gradient_boosting::{self, GAIN, LEAF, LEAVES, MONOTONE, SEED, TASKS, TREES, check_sparse_features};
-use super::logistic_regression::{CLASS_WEIGHT, class_weight};
+use super::gradient_boosting::{
+    self, MAX_LEAVES_ALIASES, MIN_SAMPLES_LEAF_ALIASES, MIN_SPLIT_GAIN_ALIASES, MONOTONE, SEED, TASKS, TREES_ALIASES,
+    check_sparse_features,
+};
+use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
-use crate::model::Task;
-use crate::parameter::{COUNT, FROM_0, Param, Range, SHARE, Unsaid, row};
-use crate::params::{Params, map_of, wrong};
-use crate::program::{Program, ProgramSpec};
-use crate::registry::{Entry, Kind};
-use crate::shard::Schema;
-use crate::trees::boosting::Boosting;
-use crate::trees::classes::MOST;
-use crate::trees::objective::{Objective, Shares, SquaredError};
-use crate::trees::params::{FOREIGN, Growth, MOST_DEPTH, MOST_LEAVES, MOST_TREES, settings};
+use crate::kernels::SimdLevel;
+use crate::model::PredictionTask;
+use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
+use crate::program::{DistributedProgram, ProgramSpec};
+use crate::registry::{ProgramKind, RegistryEntry};
+use crate::shard::EncodedSchema;
+use crate::trees::boosting::TreeBoosting;
+use crate::trees::gini_split::MAX_CLASS_COLUMNS;
+use crate::trees::objective::{MulticlassBrierObjective, SquaredError, TreeObjective};
+use crate::trees::params::{GrowthPolicy, MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
 use crate::trees::sparse::algorithm::create_program;
 
 /// The variant of the forest learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Forest {
+pub(super) enum ForestKind {
     /// Random forest: bootstrap samples of the rows, and a sample of the features at every node.
     Random,
     /// Extra trees: one random threshold per feature at every node.
@@ -40,70 +43,75 @@ pub(super) enum Forest {
 }
 
 #[rustfmt::skip]
-const COMMON: [Param; 12] = {
-    use Range::{Whole, Word};
-    use Unsaid::{Depends, Is, Needed};
+const COMMON_PARAMS: [ParameterSpec; 12] = {
+    use ParameterRange::{Integer, OneOf};
+    use ParameterDefault::{Depends, Fixed, Required};
     [
-        row("task", Word(&["regression", "binary", "multiclass"]), Needed, "the type of prediction task; it is not inferred from the target"),
-        row("max_depth", Whole(1, MOST_DEPTH as u64), Depends("16 for binary classification, otherwise none"), "maximum depth of a tree"),
-        row("max_leaves", Whole(2, MOST_LEAVES as u64), Depends("none"), "maximum number of leaves in a tree").same(LEAVES),
-        row("min_samples_leaf", COUNT, Is("1"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight").same(LEAF),
-        row("min_child_weight", FROM_0, Is("0.001"), "minimum sum of row weights in a leaf"),
-        row("min_split_gain", FROM_0, Is("0"), "a node is split only if the loss reduction is greater than this value").same(GAIN),
-        row("max_bins", Whole(2, 255), Is("255"), "maximum number of histogram bins per feature; missing values get an additional bin").same(&["max_bin"]),
-        row("cat_smooth", FROM_0, Is("1"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be considered"),
-        row("max_cat_threshold", COUNT, Is("32"), "maximum number of categories on the smaller side of a categorical split"),
-        row("min_data_per_group", COUNT, Is("1"), "minimum number of rows on each side of a categorical split"),
-        row("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
+        parameter_row("task", OneOf(&["regression", "binary", "multiclass"]), Required, "the type of prediction task; it is not inferred from the target"),
+        parameter_row("max_depth", Integer(1, MAX_DEPTH as u64), Depends("16 for binary classification, otherwise none"), "maximum depth of a tree"),
+        parameter_row("max_leaves", Integer(2, MAX_LEAVES as u64), Depends("none"), "maximum number of leaves in a tree").with_aliases(MAX_LEAVES_ALIASES),
+        parameter_row("min_samples_leaf", COUNT, Fixed("1"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
+        parameter_row("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of row weights in a leaf"),
+        parameter_row("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
+        parameter_row("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
+        parameter_row("cat_smooth", NON_NEGATIVE, Fixed("1"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
+             considered"),
+        parameter_row("max_cat_threshold", COUNT, Fixed("32"), "maximum number of categories on the smaller side of a categorical split"),
+        parameter_row("min_data_per_group", COUNT, Fixed("1"), "minimum number of rows on each side of a categorical split"),
+        parameter_row("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
         CLASS_WEIGHT,
     ]
 };
-const NUMBER: Param = row(
+const TREE_COUNT: ParameterSpec = parameter_row(
     "trees",
-    Range::Whole(1, MOST_TREES as u64),
-    Unsaid::Is("100"),
+    ParameterRange::Integer(1, MAX_TREES as u64),
+    ParameterDefault::Fixed("100"),
     "number of trees in the forest; for multiclass, each is stored as one tree per class",
 )
-.same(TREES);
-const BYNODE: Param =
-    row("colsample_bynode", SHARE, Unsaid::Depends("sqrt(n)/n of n features for classification, 1 for regression"), "fraction of the features considered at each split")
-        .same(&["feature_fraction_bynode"]);
+.with_aliases(TREES_ALIASES);
+const COLSAMPLE_BYNODE: ParameterSpec = parameter_row(
+    "colsample_bynode",
+    POSITIVE_FRACTION,
+    ParameterDefault::Depends("sqrt(n)/n of n features for classification, 1 for regression"),
+    "fraction of the features considered at each split",
+)
+.with_aliases(&["feature_fraction_bynode"]);
 
 /// The parameters of a single decision tree.
-pub(super) const SINGLE: &[Param] = &COMMON;
+pub(super) const SINGLE_TREE_PARAMS: &[ParameterSpec] = &COMMON_PARAMS;
 /// The parameters of an ensemble of trees.
-pub(super) const MANY: &[Param] = &{
-    let [a, b, c, d, e, f, g, h, i, j, k, l] = COMMON;
-    [a, b, c, d, e, f, g, h, i, j, k, l, NUMBER, BYNODE, SEED]
+pub(super) const ENSEMBLE_PARAMS: &[ParameterSpec] = &{
+    let [a, b, c, d, e, f, g, h, i, j, k, l] = COMMON_PARAMS;
+    [a, b, c, d, e, f, g, h, i, j, k, l, TREE_COUNT, COLSAMPLE_BYNODE, SEED]
 };
 
 /// The fields of a registry entry that differ between the forest learners.
-pub(super) struct Line {
+pub(super) struct ForestEntry {
     pub name: &'static str,
     pub summary: &'static str,
-    pub same: &'static [&'static str],
-    pub answers: &'static [(&'static str, &'static str)],
-    pub params: &'static [Param],
+    pub aliases: &'static [&'static str],
+    pub external_estimators: &'static [(&'static str, &'static str)],
+    pub params: &'static [ParameterSpec],
     pub build: crate::registry::BuildFn,
     pub check: fn(&BTreeMap<String, Value>) -> Result<(), LearnError>,
 }
 
 /// Builds the registry entry of a forest learner.
-pub(super) const fn entry(line: Line) -> Entry {
-    let Line { name, summary, same, answers, params, build, check } = line;
-    Entry {
+pub(super) const fn forest_entry(line: ForestEntry) -> RegistryEntry {
+    let ForestEntry { name, summary, aliases: same, external_estimators: answers, params, build, check } = line;
+    RegistryEntry {
         name,
         summary,
-        kind: Kind::Learner,
-        same,
-        answers,
+        kind: ProgramKind::Learner,
+        aliases: same,
+        external_estimators: answers,
         params,
-        foreign: FOREIGN,
-        tasks: &[Task::Regression, Task::Binary, Task::Multiclass],
+        external_param_hints: MIGRATION_HINTS,
+        tasks: &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass],
         task,
-        takes_text: true,
-        takes_missing: true,
-        wants_shuffled: false,
+        accepts_categories: true,
+        accepts_missing: true,
+        needs_shuffled_rows: false,
         details: &["explain", "leaves"],
         build,
         check,
@@ -111,26 +119,26 @@ pub(super) const fn entry(line: Line) -> Entry {
 }
 
 /// Returns the task that the parameters specify, or `None` if it is missing or invalid.
-fn task(values: &BTreeMap<String, Value>) -> Option<Task> {
-    let said = values.get("task")?.as_str()?;
-    TASKS.iter().find(|(name, _)| *name == said).map(|(_, task)| *task)
+fn task(values: &BTreeMap<String, Value>) -> Option<PredictionTask> {
+    let task_name = values.get("task")?.as_str()?;
+    TASKS.iter().find(|(name, _)| *name == task_name).map(|(_, task)| *task)
 }
 
 /// Builds the distributed program that trains a forest.
-pub(super) fn build(forest: Forest, spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    Ok(create_program(from_params(forest, &map_of(&spec.params)?, &spec.schema, level)?))
+pub(super) fn build(forest: ForestKind, spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(create_program(from_params(forest, &to_parameter_map(&spec.params)?, &spec.schema, level)?))
 }
 
 /// Creates a forest learner from its parameters.
 pub(super) fn from_params(
-    forest: Forest,
+    forest: ForestKind,
     values: &BTreeMap<String, Value>,
-    schema: &Schema,
-    level: Level,
-) -> Result<Boosting, LearnError> {
-    let params = Params::new(values, if forest == Forest::Single { SINGLE } else { MANY })?;
+    schema: &EncodedSchema,
+    level: SimdLevel,
+) -> Result<TreeBoosting, LearnError> {
+    let params = ParameterReader::new(values, if forest == ForestKind::Single { SINGLE_TREE_PARAMS } else { ENSEMBLE_PARAMS })?;
     // Settings that forests do not expose take the defaults of gradient boosting.
-    let params = params.or_as_in(gradient_boosting::PARAMS);
+    let params = params.with_fallback_defaults(gradient_boosting::PARAMS);
     check_sparse_features(&params, schema)?;
     if params.get("task").is_none_or(Value::is_null) {
         let error = LearnError::param("task", "this parameter is required");
@@ -138,49 +146,52 @@ pub(super) fn from_params(
     }
     let task = params.choice("task", TASKS)?;
     let class_weight = match (task, params.get("class_weight")) {
-        (Task::Binary | Task::Multiclass, _) => class_weight(&params, &schema.classes)?,
+        (PredictionTask::Binary | PredictionTask::Multiclass, _) => parse_class_weight(&params, &schema.classes)?,
         (_, None | Some(Value::Null)) => ClassWeight::None,
         (_, Some(value)) => {
-            let error = wrong("class_weight", value, "supported for regression");
+            let error = invalid_value_error("class_weight", value, "supported for regression");
             return Err(error.hint("class weights apply only to `binary` and `multiclass`"));
         }
     };
     let mut settings = settings(&params, schema)?;
-    settings.growth = Growth::DepthWise;
+    settings.growth = GrowthPolicy::DepthWise;
     settings.learning_rate = 1.0;
     settings.forest = true;
-    settings.bootstrap = forest == Forest::Random;
-    settings.random_thresholds = forest == Forest::Extra;
-    if forest == Forest::Single {
+    settings.bootstrap = forest == ForestKind::Random;
+    settings.random_thresholds = forest == ForestKind::Extra;
+    if forest == ForestKind::Single {
         settings.trees = 1;
     }
     if params.get("max_depth").is_none() {
         // Deeper trees improve regression and multiclass results (hotel and hpc in `bench/trees/small_tables.py`), but
         // make binary results worse (spam7).
-        settings.max_depth = (task == Task::Binary).then_some(16);
+        settings.max_depth = (task == PredictionTask::Binary).then_some(16);
     }
     if params.get("max_leaves").is_none() {
-        settings.max_leaves = MOST_LEAVES;
+        settings.max_leaves = MAX_LEAVES;
     }
-    if settings.regularization.fewer_per_group {
+    if settings.regularization.is_group_size_adaptive {
         settings.regularization.min_data_per_group = 1;
     }
     // Averaging over the trees already regularizes categorical splits.
     settings.regularization.cat_l2 = 0.0;
-    if params.get("colsample_bynode").is_none() && task != Task::Regression && forest != Forest::Single {
+    if params.get("colsample_bynode").is_none() && task != PredictionTask::Regression && forest != ForestKind::Single {
         let features = schema.count_inputs().max(1) as f64;
         settings.colsample_bynode = features.sqrt() / features;
     }
     let (classes, columns) = (schema.classes.len(), schema.features.len());
     // A monotonic constraint applies to the score of one class, so it rules out splitting on all classes at once.
-    if task == Task::Multiclass && settings.regularization.monotone.is_empty() && classes * columns <= MOST {
-        settings.together = classes.max(1);
-        settings.limits.cells /= settings.together;
+    if task == PredictionTask::Multiclass && settings.regularization.monotone.is_empty() && classes * columns <= MAX_CLASS_COLUMNS
+    {
+        settings.classes_per_tree = classes.max(1);
+        settings.limits.cells /= settings.classes_per_tree;
     }
     let objective = match task {
-        Task::Binary => Objective::Brier(SquaredError),
-        Task::Multiclass => Objective::Shares(Shares { classes: schema.classes.len() as u32 }),
-        Task::Regression | Task::Ranking | Task::Anomaly | Task::Cluster => Objective::SquaredError(SquaredError),
+        PredictionTask::Binary => TreeObjective::Brier(SquaredError),
+        PredictionTask::Multiclass => TreeObjective::Shares(MulticlassBrierObjective { classes: schema.classes.len() as u32 }),
+        PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => {
+            TreeObjective::SquaredError(SquaredError)
+        }
     };
-    Ok(Boosting { settings, objective, class_weight, level, schema: schema.clone() })
+    Ok(TreeBoosting { settings, objective, class_weight, level, schema: schema.clone() })
 }

@@ -6,44 +6,45 @@ use serde_json::Value;
 
 use crate::algorithm::LearnError;
 use crate::clusters::kmeans::KMeans;
-use crate::kernels::Level;
-use crate::model::Task;
-use crate::parameter::{COUNT, FROM_0, Param, Range, Unsaid, row};
-use crate::params::{Params, map_of};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::registry::{Entry, Kind};
-use crate::shard::Schema;
+use crate::kernels::SimdLevel;
+use crate::model::PredictionTask;
+use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter_reader::{ParameterReader, to_parameter_map};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::registry::{ProgramKind, RegistryEntry};
+use crate::shard::EncodedSchema;
 use crate::trees::params::seed;
 
 /// The registry entry.
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "kmeans",
     summary: "k-means clustering (unsupervised)",
-    kind: Kind::Learner,
-    same: &["k_means", "KMeansClustering"],
-    answers: &[("MiniBatchKMeans", "instead; it reads all rows in each iteration, in parallel on all workers")],
+    kind: ProgramKind::Learner,
+    aliases: &["k_means", "KMeansClustering"],
+    external_estimators: &[("MiniBatchKMeans", "instead; it reads all rows in each iteration, in parallel on all workers")],
     params: PARAMS,
-    foreign: FOREIGN,
-    tasks: &[Task::Cluster],
-    task: |_| Some(Task::Cluster),
-    takes_text: false,
-    takes_missing: false,
-    wants_shuffled: false,
+    external_param_hints: EXTERNAL_PARAM_HINTS,
+    tasks: &[PredictionTask::Cluster],
+    task: |_| Some(PredictionTask::Cluster),
+    accepts_categories: false,
+    accepts_missing: false,
+    needs_shuffled_rows: false,
     details: &[],
     build,
     check,
 };
 
 #[rustfmt::skip]
-const PARAMS: &[Param] = &[
-    row("k", Range::Whole(1, 10_000), Unsaid::Needed, "number of clusters").same(&["n_clusters", "num_clusters", "clusters"]),
-    row("starts", Range::Whole(1, 50), Unsaid::Is("1"), "number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept").same(&["n_init"]),
-    row("max_iterations", COUNT, Unsaid::Is("300"), "maximum number of iterations").same(&["max_iter", "iterations"]),
-    row("tolerance", FROM_0, Unsaid::Is("0.0001"), "convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value times the mean feature variance").same(&["tol"]),
-    row("seed", Range::Whole(0, u64::MAX), Unsaid::Depends("the job's `seed`"), "seed for initializing the cluster centers").same(&["random_state", "random_seed"]),
+const PARAMS: &[ParameterSpec] = &[
+    parameter_row("k", ParameterRange::Integer(1, 10_000), ParameterDefault::Required, "number of clusters").with_aliases(&["n_clusters", "num_clusters", "clusters"]),
+    parameter_row("starts", ParameterRange::Integer(1, 50), ParameterDefault::Fixed("1"), "number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept").with_aliases(&["n_init"]),
+    parameter_row("max_iterations", COUNT, ParameterDefault::Fixed("300"), "maximum number of iterations").with_aliases(&["max_iter", "iterations"]),
+    parameter_row("tolerance", NON_NEGATIVE, ParameterDefault::Fixed("0.0001"), "convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value \
+         times the mean feature variance").with_aliases(&["tol"]),
+    parameter_row("seed", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("the job's `seed`"), "seed for initializing the cluster centers").with_aliases(&["random_state", "random_seed"]),
 ];
 
-const FOREIGN: &[(&str, &str)] = &[
+const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("init", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
     ("init_mode", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
     ("init_steps", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
@@ -51,16 +52,16 @@ const FOREIGN: &[(&str, &str)] = &[
     ("metric", "remove it: distances are Euclidean; for cosine distance, `normalize` the features"),
 ];
 
-fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> Result<KMeans, LearnError> {
-    let params = Params::new(values, PARAMS)?;
+fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, level: SimdLevel) -> Result<KMeans, LearnError> {
+    let params = ParameterReader::new(values, PARAMS)?;
     let missing = || LearnError::param("k", "the number of clusters is required").hint("for example, use `kmeans` with `k: 5`");
-    let k = params.whole_if("k")?.ok_or_else(missing)?;
+    let k = params.optional_integer("k")?.ok_or_else(missing)?;
     let kmeans = KMeans {
         k: k as usize,
-        starts: params.whole("starts")? as usize,
-        max_iterations: params.whole("max_iterations")?,
+        starts: params.integer("starts")? as usize,
+        max_iterations: params.integer("max_iterations")?,
         tolerance: params.number("tolerance")?,
-        first: None,
+        initial_centers: None,
         seed: seed(&params)?,
         level,
         schema: schema.clone(),
@@ -69,10 +70,10 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) 
     Ok(kmeans)
 }
 
-fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(from_params(&map_of(&spec.params)?, &spec.schema, level)?)))
+fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, level)?)))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
-    from_params(params, &Schema::default(), Level::detect()).map(|_| ())
+    from_params(params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ())
 }

@@ -6,26 +6,26 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::glm::{Glm, Solver};
+use super::glm::{GlmLearner, GlmSolver};
 use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
-use crate::kernels::{Level, Loss};
-use crate::model::Task;
-use crate::optimizer::Stop;
-use crate::parameter::{Param, Range, Unsaid, row};
-use crate::params::{Params, map_of};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::registry::{Entry, Kind};
-use crate::shard::Schema;
+use crate::kernels::{GlmLoss, SimdLevel};
+use crate::model::PredictionTask;
+use crate::optimizer::StoppingCriteria;
+use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter_reader::{ParameterReader, to_parameter_map};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::registry::{ProgramKind, RegistryEntry};
+use crate::shard::EncodedSchema;
 use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 
 /// The registry entry.
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "linear_regression",
     summary: "least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net)",
-    kind: Kind::Learner,
-    same: &["linear", "ols", "linear_reg", "least_squares"],
-    answers: &[
+    kind: ProgramKind::Learner,
+    aliases: &["linear", "ols", "linear_reg", "least_squares"],
+    external_estimators: &[
         ("ridge", "with `l2`: `alpha=a` corresponds to `l2: a/n`, where n is the number of training rows"),
         ("RidgeRegression", "with `l2`: `alpha=a` corresponds to `l2: a/n`, where n is the number of training rows"),
         ("lasso", "with `l1`, which is Lasso's `alpha`"),
@@ -33,44 +33,46 @@ pub const ENTRY: Entry = Entry {
         ("ElasticNetCV", "with `l1` and `l2`"),
     ],
     params: PARAMS,
-    foreign: FOREIGN,
-    tasks: &[Task::Regression],
-    task: |_| Some(Task::Regression),
-    takes_text: false,
-    takes_missing: false,
-    wants_shuffled: false,
+    external_param_hints: EXTERNAL_PARAM_HINTS,
+    tasks: &[PredictionTask::Regression],
+    task: |_| Some(PredictionTask::Regression),
+    accepts_categories: false,
+    accepts_missing: false,
+    needs_shuffled_rows: false,
     details: &["explain"],
     build,
     check,
 };
 
 /// The maximum number of coefficients for which `solver: auto` uses the Gram matrix.
-const AUTO_GRAM: usize = 512;
+const AUTO_GRAM_MAX_WIDTH: usize = 512;
 /// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
 const MAX_GRAM: usize = 2048;
 
 #[rustfmt::skip]
 pub(super) mod rows {
-    use crate::parameter::{COUNT, FROM_0, Param, Range::Flag, Unsaid::{Depends, Is}, row};
+    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterSpec, ParameterRange::Boolean, ParameterDefault::{Depends, Fixed}, parameter_row};
 
-    pub const L1: Param = row("l1", FROM_0, Is("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").same(&["l1_regularization", "l1_reg"]);
-    pub const L2: Param = row("l2", FROM_0, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").same(&["l2_regularization", "l2_reg"]);
-    pub const FIT_INTERCEPT: Param = row("fit_intercept", Flag, Is("true"), "whether to fit an intercept; it is never penalized").same(&["intercept"]);
-    pub const STANDARDIZATION: Param = row("standardization", Flag, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the original scale").same(&["standardize"]);
-    pub const MAX_ITERATIONS: Param = row("max_iterations", COUNT, Is("1000"), "maximum number of solver iterations").same(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
-    pub const TOLERANCE: Param = row("tolerance", FROM_0, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
+    pub const L1: ParameterSpec = parameter_row("l1", NON_NEGATIVE, Fixed("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").with_aliases(&["l1_regularization", "l1_reg"]);
+    pub const L2: ParameterSpec = parameter_row("l2", NON_NEGATIVE, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").with_aliases(&["l2_regularization", "l2_reg"]);
+    pub const FIT_INTERCEPT: ParameterSpec = parameter_row("fit_intercept", Boolean, Fixed("true"), "whether to fit an intercept; it is never penalized").with_aliases(&["intercept"]);
+    pub const STANDARDIZATION: ParameterSpec = parameter_row("standardization", Boolean, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the \
+         original scale").with_aliases(&["standardize"]);
+    pub const MAX_ITERATIONS: ParameterSpec = parameter_row("max_iterations", COUNT, Fixed("1000"), "maximum number of solver iterations").with_aliases(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
+    pub const TOLERANCE: ParameterSpec = parameter_row("tolerance", NON_NEGATIVE, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
 }
 
-const PARAMS: &[Param] = &[
+const PARAMS: &[ParameterSpec] = &[
     L1,
     L2,
     FIT_INTERCEPT,
     STANDARDIZATION,
-    row(
+    parameter_row(
         "solver",
-        Range::Word(&["auto", "gram", "lbfgs"]),
-        Unsaid::Is("auto"),
-        "optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and `auto` uses `gram` for up to 512 coefficients",
+        ParameterRange::OneOf(&["auto", "gram", "lbfgs"]),
+        ParameterDefault::Fixed("auto"),
+        "optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and `auto` uses \
+         `gram` for up to 512 coefficients",
     ),
     MAX_ITERATIONS,
     TOLERANCE,
@@ -78,16 +80,19 @@ const PARAMS: &[Param] = &[
 
 /// The hint for Spark's regularization parameters. Spark's linear regression first scales the target by its standard
 /// deviation s (`LinearRegression.scala`).
-const SPARK: &str = "`regParam=r` with `elasticNetParam=a` corresponds to `l1: r·a` and `l2: r·(1−a)`; for linear regression use `l2: r·(1−a)/s`, where s is the target's standard deviation";
+const SPARK_PENALTY_HINT: &str = "`regParam=r` with `elasticNetParam=a` corresponds to `l1: r·a` and `l2: r·(1−a)`; for linear regression use `l2: \
+     r·(1−a)/s`, where s is the target's standard deviation";
 
 /// Hints for other libraries' parameters that have no direct equivalent. Both linear learners use them.
 #[rustfmt::skip]
-pub(super) const FOREIGN: &[(&str, &str)] = &[
-    ("C", "Sheaf averages the loss over the rows, so with n training rows `C=c` corresponds to `l2: 1/(c·n)` (or `l1: 1/(c·n)` for an L1 penalty)"),
-    ("alpha", "`alpha=a` corresponds to `l2: a/n` for Ridge (with n training rows), `l1: a` for Lasso, and `l1: a·l1_ratio` with `l2: a·(1−l1_ratio)` for ElasticNet"),
+pub(super) const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
+    ("C", "Sheaf averages the loss over the rows, so with n training rows `C=c` corresponds to `l2: 1/(c·n)` (or `l1: \
+         1/(c·n)` for an L1 penalty)"),
+    ("alpha", "`alpha=a` corresponds to `l2: a/n` for Ridge (with n training rows), `l1: a` for Lasso, and `l1: a·l1_ratio` \
+         with `l2: a·(1−l1_ratio)` for ElasticNet"),
     ("lambda", "`lambda=r` with the mixing parameter `alpha=a` corresponds to `l1: r·a` and `l2: r·(1−a)`"),
-    ("regParam", SPARK),
-    ("elasticNetParam", SPARK),
+    ("regParam", SPARK_PENALTY_HINT),
+    ("elasticNetParam", SPARK_PENALTY_HINT),
     ("reg_lambda", "use `l2`, and divide the value by the number of training rows, because the loss is averaged"),
     ("reg_alpha", "use `l1`, and divide the value by the number of training rows, because the loss is averaged"),
     ("l1_ratio", "a strength of `r` with `l1_ratio=a` corresponds to `l1: r·a` and `l2: r·(1−a)`"),
@@ -102,49 +107,52 @@ pub(super) const FOREIGN: &[(&str, &str)] = &[
 ];
 
 #[derive(Clone, Copy)]
-enum Choice {
+enum SolverChoice {
     Auto,
     Gram,
     Lbfgs,
 }
 
 /// Creates a linear regression learner from its parameters.
-pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: Level) -> Result<Glm, LearnError> {
-    let params = Params::new(params, PARAMS)?;
-    let choices = [("auto", Choice::Auto), ("gram", Choice::Gram), ("lbfgs", Choice::Lbfgs)];
+pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: SimdLevel) -> Result<GlmLearner, LearnError> {
+    let params = ParameterReader::new(params, PARAMS)?;
+    let choices = [("auto", SolverChoice::Auto), ("gram", SolverChoice::Gram), ("lbfgs", SolverChoice::Lbfgs)];
     let width = spec.schema.width();
     let solver = match params.choice("solver", &choices)? {
-        Choice::Gram if width > MAX_GRAM => return Err(too_wide("gram", width)),
-        Choice::Auto if width > AUTO_GRAM => Solver::Lbfgs,
-        Choice::Auto | Choice::Gram => Solver::Newton,
-        Choice::Lbfgs => Solver::Lbfgs,
+        SolverChoice::Gram if width > MAX_GRAM => return Err(too_wide_error("gram", width)),
+        SolverChoice::Auto if width > AUTO_GRAM_MAX_WIDTH => GlmSolver::Lbfgs,
+        SolverChoice::Auto | SolverChoice::Gram => GlmSolver::Newton,
+        SolverChoice::Lbfgs => GlmSolver::Lbfgs,
     };
-    Ok(Glm {
-        patience: None,
-        loss: Loss::Squared,
+    Ok(GlmLearner {
+        switch_to_newton_after: None,
+        loss: GlmLoss::Squared,
         l1: params.number("l1")?,
-        l2: params.number_if("l2")?,
+        l2: params.optional_number("l2")?,
         fit_intercept: params.flag("fit_intercept")?,
-        standardization: params.flag_if("standardization")?,
+        standardization: params.optional_flag("standardization")?,
         class_weight: ClassWeight::None,
         solver,
-        stop: stop(&params, &spec.schema)?,
+        stop: parse_stopping_criteria(&params, &spec.schema)?,
         level,
         schema: spec.schema.clone(),
     })
 }
 
 /// Parses the stopping criteria of both linear learners.
-pub(super) fn stop(params: &Params<'_>, schema: &Schema) -> Result<Stop, LearnError> {
+pub(super) fn parse_stopping_criteria(
+    params: &ParameterReader<'_>,
+    schema: &EncodedSchema,
+) -> Result<StoppingCriteria, LearnError> {
     // With many weak sparse features, the predictions stop changing long before the coefficients converge to full
     // precision.
-    let usual = if schema.is_sparse() { 1e-3 } else { 1e-9 };
-    let tolerance = params.number_if("tolerance")?.unwrap_or(usual);
-    Ok(Stop { max_iterations: params.whole("max_iterations")?, tolerance })
+    let default_tolerance = if schema.is_sparse() { 1e-3 } else { 1e-9 };
+    let tolerance = params.optional_number("tolerance")?.unwrap_or(default_tolerance);
+    Ok(StoppingCriteria { max_iterations: params.integer("max_iterations")?, tolerance })
 }
 
 /// Returns the error for a second-order solver with too many coefficients.
-pub(super) fn too_wide(solver: &str, width: usize) -> LearnError {
+pub(super) fn too_wide_error(solver: &str, width: usize) -> LearnError {
     let message = format!("`{solver}` supports at most {MAX_GRAM} coefficients, but the features need {width}");
     LearnError::param("solver", message).hint("use `lbfgs`")
 }
@@ -154,11 +162,11 @@ pub(super) fn is_too_wide(width: usize) -> bool {
     width > MAX_GRAM
 }
 
-fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(from_params(&map_of(&spec.params)?, spec, level)?)))
+fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, spec, level)?)))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
     let spec = ProgramSpec { name: ENTRY.name.into(), params: Value::Null, schema: Default::default() };
-    from_params(params, &spec, Level::detect()).map(|_| ())
+    from_params(params, &spec, SimdLevel::detect()).map(|_| ())
 }

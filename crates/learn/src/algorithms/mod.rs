@@ -1,6 +1,5 @@
 //! Learners. Each has one file here and one line in the registry. The linear learners share the code in [`glm`].
 
-mod curvature;
 pub mod decision_tree;
 pub mod extra_trees;
 mod forests;
@@ -8,11 +7,12 @@ pub mod glm;
 pub mod gradient_boosting;
 pub mod isolation_forest;
 pub mod kmeans;
+pub mod linear_messages;
 pub mod linear_regression;
 pub mod logistic_regression;
 pub mod mlp;
 pub mod random_forest;
 pub mod scaling;
 pub mod softmax;
-pub mod steps;
+mod softmax_hessian;
 pub mod warm_start;

@@ -1,19 +1,19 @@
 //! The random forest learner (L. Breiman, 2001). Each tree is grown on a bootstrap sample, with features sampled at
 //! every node.
 
-use super::forests::{Forest, Line, MANY, build, entry, from_params};
-use super::gradient_boosting::{CLASSES, NUMBERS};
-use crate::kernels::Level;
-use crate::registry::Entry;
-use crate::shard::Schema;
+use super::forests::{ENSEMBLE_PARAMS, ForestEntry, ForestKind, build, forest_entry, from_params};
+use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
+use crate::kernels::SimdLevel;
+use crate::registry::RegistryEntry;
+use crate::shard::EncodedSchema;
 
 /// The registry entry.
-pub const ENTRY: Entry = entry(Line {
+pub const ENTRY: RegistryEntry = forest_entry(ForestEntry {
     name: "random_forest",
     summary: "an ensemble of decision trees, each grown on a bootstrap sample with random feature subsets",
-    same: &["rf", "drf"],
-    answers: &[("RandomForestClassifier", CLASSES), ("RandomForestRegressor", NUMBERS)],
-    params: MANY,
-    build: |spec, level| build(Forest::Random, spec, level),
-    check: |params| from_params(Forest::Random, params, &Schema::default(), Level::detect()).map(|_| ()),
+    aliases: &["rf", "drf"],
+    external_estimators: &[("RandomForestClassifier", CLASSIFIER_HINT), ("RandomForestRegressor", REGRESSOR_HINT)],
+    params: ENSEMBLE_PARAMS,
+    build: |spec, level| build(ForestKind::Random, spec, level),
+    check: |params| from_params(ForestKind::Random, params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ()),
 });

@@ -5,14 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{LearnError, Merge};
-use crate::kernels::{Moments, SparseSums, Survey};
-use crate::model::affine;
-use crate::shard::{FeatureKind, Schema};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::kernels::{DesignStatistics, FeatureMoments, SparseSums};
+use crate::model::feature_shifts_and_scales;
+use crate::shard::{EncodedSchema, FeatureKind};
 
 /// The transform from a stored value x_j to the optimizer's feature t_j = (x_j − centre_j) · factor_j.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Scaling {
+pub struct FeatureScaling {
     /// The value subtracted from each feature.
     pub centre: Vec<f64>,
     /// The factor applied after centering; 0 for an uninformative feature.
@@ -48,7 +48,7 @@ pub enum ClassWeight {
 
 /// The options of a linear model that affect the scaling.
 #[derive(Debug, Clone, Copy)]
-pub struct Choices<'a> {
+pub struct ScalingOptions<'a> {
     /// Whether to fit an intercept.
     pub fit_intercept: bool,
     /// Whether the penalties apply to standardized features. By default, sparse features are exempt, because
@@ -65,12 +65,12 @@ pub struct Choices<'a> {
 ///
 /// This is the default of SVMlight (`svm_learn`, `-c`: "default [avg. x*x]^-1", Joachims 1999). It adapts to the number
 /// of hashed columns and to the term weighting.
-fn usual_l2(survey: &Survey, squares: &[f64], weight: f64) -> f64 {
+fn default_l2(survey: &DesignStatistics, squares: &[f64], weight: f64) -> f64 {
     squares.iter().sum::<f64>() / weight / survey.rows as f64
 }
 
 /// The statistics of one feature index.
-struct Slot {
+struct FeatureSummary {
     mean: f64,
     variance: f64,
     constant: bool,
@@ -81,34 +81,39 @@ struct Slot {
 const ROUNDING: f64 = 1e-12;
 
 /// Returns the statistics of every feature index, in schema order.
-fn slots(schema: &Schema, survey: &Survey, all: &Moments, sums: &SparseSums) -> Vec<Slot> {
+fn summarize_features(
+    schema: &EncodedSchema,
+    survey: &DesignStatistics,
+    all: &FeatureMoments,
+    sums: &SparseSums,
+) -> Vec<FeatureSummary> {
     let (mut dense, mut sparse) = (0..survey.low.len(), 0..sums.linear.len());
-    let of_dense = |j: usize| Slot {
+    let summarize_dense = |j: usize| FeatureSummary {
         mean: all.mean[j],
         variance: all.deviation[j] / all.weight,
         constant: survey.low[j] >= survey.high[j],
         sparse: false,
     };
-    let of_sparse = |j: usize| {
+    let summarize_sparse = |j: usize| {
         let (mean, square) = (sums.linear[j] / all.weight, sums.squares[j] / all.weight);
         let variance = square - mean * mean;
         let constant = variance <= ROUNDING * square;
-        Slot { mean, variance: if constant { 0.0 } else { variance }, constant, sparse: true }
+        FeatureSummary { mean, variance: if constant { 0.0 } else { variance }, constant, sparse: true }
     };
     let mut out = Vec::with_capacity(schema.width());
     for feature in &schema.features {
         let width = feature.kind.width();
         if feature.kind.is_sparse() {
-            out.extend(sparse.by_ref().take(width).map(of_sparse));
+            out.extend(sparse.by_ref().take(width).map(summarize_sparse));
         } else {
-            out.extend(dense.by_ref().take(width).map(of_dense));
+            out.extend(dense.by_ref().take(width).map(summarize_dense));
         }
     }
     out
 }
 
 /// Returns, for each feature index, whether it belongs to a numeric column. The kernels shift only those.
-pub fn numeric_slots(schema: &Schema) -> Vec<bool> {
+pub fn numeric_feature_mask(schema: &EncodedSchema) -> Vec<bool> {
     let mut numeric = Vec::with_capacity(schema.width());
     for feature in &schema.features {
         numeric.resize(numeric.len() + feature.kind.width(), matches!(feature.kind, FeatureKind::Numeric { .. }));
@@ -117,14 +122,16 @@ pub fn numeric_slots(schema: &Schema) -> Vec<bool> {
 }
 
 /// Checks the dataset statistics for invalid features, targets, weights and offsets, and for a single class.
-pub fn check(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
+pub fn check_training_data(schema: &EncodedSchema, survey: &DesignStatistics) -> Result<(), LearnError> {
     let data = |message: String| Err(LearnError::Data(message));
-    let of = survey.rows;
+    let rows = survey.rows;
     for (feature, &bad) in schema.features.iter().zip(&survey.bad_values) {
         if bad > 0 {
             let name = &feature.name;
             return data(format!(
-                "feature `{name}` has {bad} missing or infinite values in {of} training rows: add an impute step for missing values; infinite values usually come from division by zero, which NULLIF in the `sql` step or in `prepare` avoids"
+                "feature `{name}` has {bad} missing or infinite values in {rows} training rows: add an impute step for \
+                 missing values; infinite values usually come from division by zero, which NULLIF in the `sql` step or in \
+                 `prepare` avoids"
             ));
         }
     }
@@ -135,13 +142,13 @@ pub fn check(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
         (survey.odd_targets, "rows have a target other than 0 and 1", "use regression, or set `columns.positive`"),
     ];
     match counts.into_iter().find(|(count, _, _)| *count > 0) {
-        Some((count, what, remedy)) => data(format!("{count} of {of} training {what}: {remedy}")),
-        None if survey.classes.iter().all(|c| c.weight == 0.0) => data(format!("the weights of all {of} training rows are 0")),
-        None => single_class(schema, survey),
+        Some((count, what, remedy)) => data(format!("{count} of {rows} training {what}: {remedy}")),
+        None if survey.classes.iter().all(|c| c.weight == 0.0) => data(format!("the weights of all {rows} training rows are 0")),
+        None => check_both_classes_present(schema, survey),
     }
 }
 
-fn single_class(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
+fn check_both_classes_present(schema: &EncodedSchema, survey: &DesignStatistics) -> Result<(), LearnError> {
     let Some(empty) = survey.classes.iter().position(|c| c.weight == 0.0) else { return Ok(()) };
     let only = schema.classes.get(1 - empty).map_or_else(|| (1 - empty).to_string(), Clone::clone);
     Err(LearnError::Data(format!(
@@ -150,22 +157,22 @@ fn single_class(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
     )))
 }
 
-impl Scaling {
+impl FeatureScaling {
     /// Creates the scaling from statistics that passed [`check_training_data`]. Fails if the variance of a column
     /// overflows.
-    pub fn new(schema: &Schema, survey: &Survey, choices: Choices<'_>) -> Result<Self, LearnError> {
-        let class_weight = class_factors(survey, choices.class_weight);
-        let totals = weighted(survey, class_weight);
+    pub fn new(schema: &EncodedSchema, survey: &DesignStatistics, options: ScalingOptions<'_>) -> Result<Self, LearnError> {
+        let class_weight = class_factors(survey, options.class_weight);
+        let totals = weighted_moments(survey, class_weight);
         let all = totals.clone().into_iter().reduce(|mut a, b| {
             a.merge(b);
             a
         });
         let all = all.expect("a survey has at least one class");
         let sums = weighted_sums(survey, class_weight);
-        let (shift, scale) = affine(schema);
+        let (shift, scale) = feature_shifts_and_scales(schema);
         let width = shift.len();
         let curvature = totals.iter().map(|m| m.weight / all.weight).product::<f64>();
-        let slots = slots(schema, survey, &all, &sums);
+        let slots = summarize_features(schema, survey, &all, &sums);
         if slots.len() != width {
             return Err(LearnError::Data("the dataset statistics do not match the training schema".into()));
         }
@@ -179,27 +186,27 @@ impl Scaling {
             class_totals: totals.iter().map(|m| m.weight).collect(),
             target_mean: all.mean[survey.low.len()],
             constant: (0..width).map(|j| slots[j].constant || scale[j] == 0.0).collect(),
-            l2: choices.l2.unwrap_or_else(|| usual_l2(survey, &sums.squares, all.weight)),
+            l2: options.l2.unwrap_or_else(|| default_l2(survey, &sums.squares, all.weight)),
         };
         for (j, slot) in slots.iter().enumerate() {
-            let standardised = choices.standardization.unwrap_or(!slot.sparse);
-            let centre = if choices.fit_intercept { slot.mean } else { shift[j] };
+            let is_standardized = options.standardization.unwrap_or(!slot.sparse);
+            let centre = if options.fit_intercept { slot.mean } else { shift[j] };
             // Without an intercept and without standardization, a constant column is an ordinary feature.
-            let plain = !choices.fit_intercept && !standardised;
+            let is_raw = !options.fit_intercept && !is_standardized;
             let distance = slot.mean - shift[j];
-            let square = if plain { slot.variance + distance * distance } else { slot.variance };
-            let usable = scale[j] != 0.0 && (plain || !out.constant[j]);
+            let square = if is_raw { slot.variance + distance * distance } else { slot.variance };
+            let usable = scale[j] != 0.0 && (is_raw || !out.constant[j]);
             if usable && !square.is_finite() {
-                return Err(too_large(schema, j));
+                return Err(variance_overflow_error(schema, j));
             }
             // Without standardization, the effective penalty differs between features. Scale t_j so that the loss plus
             // the penalty has similar curvature in every feature; otherwise first-order methods converge slowly.
-            let own = if standardised { 0.0 } else { out.l2 / (curvature * scale[j] * scale[j]) };
-            let square = square + own;
-            let factor = if usable { inverse(square.sqrt()) } else { 0.0 };
+            let penalty_curvature = if is_standardized { 0.0 } else { out.l2 / (curvature * scale[j] * scale[j]) };
+            let square = square + penalty_curvature;
+            let factor = if usable { inverse_or_zero(square.sqrt()) } else { 0.0 };
             out.centre.push(centre);
             out.factor.push(factor);
-            out.penalised.push(match (standardised, factor == 0.0) {
+            out.penalised.push(match (is_standardized, factor == 0.0) {
                 (_, true) => 0.0,
                 (true, false) => 1.0,
                 (false, false) => factor / scale[j].abs(),
@@ -209,8 +216,8 @@ impl Scaling {
     }
 
     /// Converts the intercept and coefficients from the optimizer's space to the scale of the schema.
-    pub fn to_schema(&self, schema: &Schema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
-        let (shift, scale) = affine(schema);
+    pub fn to_schema_scale(&self, schema: &EncodedSchema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
+        let (shift, scale) = feature_shifts_and_scales(schema);
         let mut start = intercept;
         let mut out = Vec::with_capacity(coefficients.len());
         for (j, b) in coefficients.iter().enumerate() {
@@ -222,17 +229,17 @@ impl Scaling {
     }
 }
 
-fn too_large(schema: &Schema, slot: usize) -> LearnError {
-    let name = schema.slot_names().into_iter().nth(slot).unwrap_or_default();
+fn variance_overflow_error(schema: &EncodedSchema, slot: usize) -> LearnError {
+    let name = schema.expanded_names().into_iter().nth(slot).unwrap_or_default();
     LearnError::Data(format!("column `{name}` is too large to be standardized: its variance overflows; scale it first"))
 }
 
-fn inverse(x: f64) -> f64 {
+fn inverse_or_zero(x: f64) -> f64 {
     let inverse = 1.0 / x;
     if inverse.is_finite() { inverse } else { 0.0 }
 }
 
-fn class_factors(survey: &Survey, choice: &ClassWeight) -> Option<[f64; 2]> {
+fn class_factors(survey: &DesignStatistics, choice: &ClassWeight) -> Option<[f64; 2]> {
     match (choice, survey.classes.as_slice()) {
         (ClassWeight::Given(factors), [_, _]) => Some([factors[0], factors[1]]),
         (ClassWeight::Balanced, [negative, positive]) => {
@@ -244,7 +251,7 @@ fn class_factors(survey: &Survey, choice: &ClassWeight) -> Option<[f64; 2]> {
 }
 
 /// Returns the sums of the sparse features over all classes, with class weights applied.
-fn weighted_sums(survey: &Survey, factors: Option<[f64; 2]>) -> SparseSums {
+fn weighted_sums(survey: &DesignStatistics, factors: Option<[f64; 2]>) -> SparseSums {
     let factors = factors.filter(|_| survey.sparse.len() > 1).unwrap_or([1.0, 1.0]);
     let times = |values: &[f64], factor: f64| values.iter().map(|x| x * factor).collect();
     let classes = survey.sparse.iter().zip(factors);
@@ -257,7 +264,7 @@ fn weighted_sums(survey: &Survey, factors: Option<[f64; 2]>) -> SparseSums {
 }
 
 /// Returns the moments of each class, with class weights applied.
-fn weighted(survey: &Survey, factors: Option<[f64; 2]>) -> Vec<Moments> {
+fn weighted_moments(survey: &DesignStatistics, factors: Option<[f64; 2]>) -> Vec<FeatureMoments> {
     let mut classes = survey.classes.clone();
     for (moments, factor) in classes.iter_mut().zip(factors.unwrap_or([1.0, 1.0])) {
         moments.weight *= factor;

@@ -7,37 +7,37 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::curvature::{self, Classes, curvature};
-use super::glm::{half_squares, listed, summed};
-use super::scaling::{Choices, ClassWeight, Scaling, check, numeric_slots};
-use super::steps::Point;
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Report};
-use crate::kernels::{self, Affine, Design, Level, Linear, Rows, Survey};
-use crate::linalg::Symmetric;
+use super::glm::{estimate_sum_bytes, format_name_list, l2_penalty};
+use super::linear_messages::LinearFunction;
+use super::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
+use super::softmax_hessian::{self, ClassTargets, compute_hessian_sums};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
+use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor, RowTargets, SimdLevel};
+use crate::linalg::SymmetricMatrix;
 use crate::math;
-use crate::model::{Fitted, Model, SoftmaxModel};
-use crate::optimizer::{Lbfgs, Status, Stop, l1_norm};
+use crate::model::{FitResult, Model, SoftmaxModel};
+use crate::optimizer::{LbfgsOptimizer, OptimizerStatus, StoppingCriteria, l1_norm};
 use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::shard::{EncodedShard, Schema, Segment};
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
-const STALLED_CONVERGED: f64 = 1e-6;
+const STALLED_TOLERANCE: f64 = 1e-6;
 
 /// The warm-up phase reads one in this many blocks of rows, until it meets `WARMUP_STOP`.
-const ONE_OF: usize = 16;
-const NEAR: Stop = Stop { max_iterations: 30, tolerance: 1e-2 };
+const WARMUP_STRIDE: usize = 16;
+const WARMUP_STOP: StoppingCriteria = StoppingCriteria { max_iterations: 30, tolerance: 1e-2 };
 /// The warm-up phase is skipped unless its sample has this many rows per coordinate and per class.
-const ROWS_EACH: f64 = 50.0;
+const MIN_WARMUP_ROWS: f64 = 50.0;
 /// The maximum number of coordinates for which computing the Hessian pays off.
-const MOST_BENT: usize = 512;
+const MAX_HESSIAN_COORDINATES: usize = 512;
 
 /// The intercept of a class without training rows, which gives it a probability of about 1e-304.
-const NEVER: f64 = -700.0;
+const ABSENT_CLASS_INTERCEPT: f64 = -700.0;
 
 /// The learner for multinomial logistic regression.
 #[derive(Debug, Clone)]
-pub struct Softmax {
+pub struct SoftmaxLearner {
     /// The strength of the L1 penalty, Σ |β|.
     pub l1: f64,
     /// The strength of the L2 penalty, Σ β² / 2.
@@ -49,24 +49,24 @@ pub struct Softmax {
     /// The class weights.
     pub class_weight: ClassWeight,
     /// The stopping criteria.
-    pub stop: Stop,
+    pub stop: StoppingCriteria,
     /// The SIMD instruction set.
-    pub level: Level,
+    pub level: SimdLevel,
     /// The schema of the shards.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
 }
 
 /// The coordinator's training state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct State {
-    begun: Option<Begun>,
-    status: Status,
+pub struct SoftmaxState {
+    begun: Option<SoftmaxProgress>,
+    status: OptimizerStatus,
 }
 
 /// The training state after the statistics pass.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Begun {
-    scaling: Scaling,
+struct SoftmaxProgress {
+    scaling: FeatureScaling,
     /// The weight multiplier of each class.
     factors: Vec<f64>,
     /// The total weight of each class, including class weights.
@@ -75,28 +75,28 @@ struct Begun {
     one_of: usize,
     /// Whether the next step computes the Hessian.
     is_bent: bool,
-    optimizer: Lbfgs,
+    optimizer: LbfgsOptimizer,
 }
 
 /// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Message {
+pub enum SoftmaxStepInput {
     /// The statistics pass.
     Survey,
     /// Computes the loss and gradient, given the linear function of each class, the class weights and the sampling
     /// stride.
-    Gradient(Vec<Point>, Vec<f64>, usize),
+    Gradient(Vec<LinearFunction>, Vec<f64>, usize),
     /// Computes the Hessian on a sample of the rows, given the linear functions, the class weights, and the centers and
     /// factors of the features.
-    Curvature(Vec<Point>, Vec<f64>, [Vec<f64>; 2]),
+    Curvature(Vec<LinearFunction>, Vec<f64>, [Vec<f64>; 2]),
 }
 
 /// The partial result of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Partial {
+pub enum SoftmaxPartial {
     /// The dataset statistics, the total weight of each class, and the number of rows whose target is not a valid
     /// class.
-    Survey(Box<Survey>, Vec<f64>, u64),
+    Survey(Box<DesignStatistics>, Vec<f64>, u64),
     /// Σ w and Σ w·loss, the sum of the residuals r of each class, and Σ r·x ordered by class.
     Gradient([f64; 2], Vec<f64>, Vec<f64>),
     /// Σ w, and the Hessian of each pair of classes.
@@ -105,62 +105,62 @@ pub enum Partial {
     Fault(String),
 }
 
-impl Merge for Partial {
+impl MergeablePartial for SoftmaxPartial {
     fn merge(&mut self, right: Self) {
         let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         match (&mut *self, right) {
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Survey(a, weights, odd), Partial::Survey(b, w, o)) => {
+            (SoftmaxPartial::Fault(_), _) => {}
+            (_, SoftmaxPartial::Fault(fault)) => *self = SoftmaxPartial::Fault(fault),
+            (SoftmaxPartial::Survey(a, weights, invalid_targets), SoftmaxPartial::Survey(b, w, o)) => {
                 a.merge(*b);
                 add(weights, w);
-                *odd += o;
+                *invalid_targets += o;
             }
-            (Partial::Gradient(totals, residuals, sums), Partial::Gradient(t, r, s)) => {
+            (SoftmaxPartial::Gradient(totals, residuals, sums), SoftmaxPartial::Gradient(t, r, s)) => {
                 add(totals, t.to_vec());
                 add(residuals, r);
                 add(sums, s);
             }
-            (Partial::Curvature(weight, sums), Partial::Curvature(w, s)) => {
+            (SoftmaxPartial::Curvature(weight, sums), SoftmaxPartial::Curvature(w, s)) => {
                 *weight += w;
                 add(sums, s);
             }
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = SoftmaxPartial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
 
-impl Softmax {
+impl SoftmaxLearner {
     fn classes(&self) -> usize {
         self.schema.classes.len()
     }
 
     /// Returns the number of coordinates of one class: one per feature index, plus the intercept if there is one.
-    fn side(&self) -> usize {
+    fn coordinates_per_class(&self) -> usize {
         self.schema.width() + usize::from(self.fit_intercept)
     }
 
     /// Maps the penalty factor of every coordinate of all classes through `each`. Intercepts get 0.
-    fn coordinates(&self, each: impl Fn(f64) -> f64, scaling: &Scaling) -> Vec<f64> {
+    fn map_penalty_factors(&self, each: impl Fn(f64) -> f64, scaling: &FeatureScaling) -> Vec<f64> {
         let slots = scaling.penalised.iter().map(|f| each(*f));
         let one: Vec<f64> = self.fit_intercept.then_some(0.0).into_iter().chain(slots).collect();
         one.repeat(self.classes())
     }
 
-    fn penalty(&self, begun: &Begun, at: &[f64]) -> f64 {
-        let l1 = self.coordinates(|f| self.l1 * f, &begun.scaling);
-        let l2 = self.coordinates(|f| begun.scaling.l2 * f * f, &begun.scaling);
-        l1_norm(at, &l1) + half_squares(at, &l2)
+    fn penalty(&self, begun: &SoftmaxProgress, at: &[f64]) -> f64 {
+        let l1 = self.map_penalty_factors(|f| self.l1 * f, &begun.scaling);
+        let l2 = self.map_penalty_factors(|f| begun.scaling.l2 * f * f, &begun.scaling);
+        l1_norm(at, &l1) + l2_penalty(at, &l2)
     }
 
     /// Splits the coordinates of one class into its intercept and coefficients.
-    fn split<'p>(&self, own: &'p [f64]) -> (f64, &'p [f64]) {
-        if self.fit_intercept { (own[0], &own[1..]) } else { (0.0, own) }
+    fn split_intercept<'p>(&self, class_point: &'p [f64]) -> (f64, &'p [f64]) {
+        if self.fit_intercept { (class_point[0], &class_point[1..]) } else { (0.0, class_point) }
     }
 
-    fn answer(&self, message: &Message, shard: &EncodedShard) -> Result<Partial, LearnError> {
-        let range = shard.range(Segment::Train);
-        let design = Design::new(&self.schema, shard, range.clone())?;
+    fn compute_partial(&self, message: &SoftmaxStepInput, shard: &EncodedShard) -> Result<SoftmaxPartial, LearnError> {
+        let range = shard.range(DataSplit::Train);
+        let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         if shard.offset.is_some() {
             let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
             return Err(LearnError::Data(message.into()));
@@ -171,95 +171,115 @@ impl Softmax {
         let (target, weight) = (&target[range.clone()], shard.weight.as_ref().filter(|w| w.len() == shard.rows));
         let weight = weight.map(|weight| &weight[range]);
         let (points, factors) = match message {
-            Message::Survey => {
-                let survey =
-                    kernels::survey(self.level, 1, false, &design, Rows { target, weight, offset: None, class_weight: None });
-                let (mut weights, mut odd) = (vec![0.0; self.classes()], 0);
+            SoftmaxStepInput::Survey => {
+                let survey = kernels::compute_statistics(
+                    self.level,
+                    1,
+                    false,
+                    &design,
+                    RowTargets { target, weight, offset: None, class_weight: None },
+                );
+                let (mut weights, mut invalid_targets) = (vec![0.0; self.classes()], 0);
                 for (row, y) in target.iter().enumerate() {
-                    match class_of(*y, self.classes()) {
+                    match class_index(*y, self.classes()) {
                         Some(class) => weights[class] += weight.map_or(1.0, |weight| weight[row]),
-                        None => odd += 1,
+                        None => invalid_targets += 1,
                     }
                 }
-                return Ok(Partial::Survey(Box::new(survey), weights, odd));
+                return Ok(SoftmaxPartial::Survey(Box::new(survey), weights, invalid_targets));
             }
-            Message::Gradient(points, factors, _) | Message::Curvature(points, factors, _) => (points, factors),
+            SoftmaxStepInput::Gradient(points, factors, _) | SoftmaxStepInput::Curvature(points, factors, _) => (points, factors),
         };
-        let other = || LearnError::Data("the step input does not match the schema of the shard".into());
-        let numeric = numeric_slots(&self.schema);
-        let shifts: Option<Vec<Vec<f64>>> = points.iter().map(|point| point.shifts(&numeric)).collect();
-        let shifts =
-            shifts.filter(|shifts| shifts.len() == self.classes() && factors.len() == self.classes()).ok_or_else(other)?;
+        let schema_mismatch = || LearnError::Data("the step input does not match the schema of the shard".into());
+        let numeric = numeric_feature_mask(&self.schema);
+        let shifts: Option<Vec<Vec<f64>>> = points.iter().map(|point| point.expand_shifts(&numeric)).collect();
+        let shifts = shifts
+            .filter(|shifts| shifts.len() == self.classes() && factors.len() == self.classes())
+            .ok_or_else(schema_mismatch)?;
         if points.iter().any(|p| p.weight.len() != design.width || p.shift != points[0].shift) {
-            return Err(other());
+            return Err(schema_mismatch());
         }
-        let linear = |(point, shift): (&'_ Point, &'_ Vec<f64>)| (point.intercept, shift.clone(), point.weight.clone());
+        let linear = |(point, shift): (&'_ LinearFunction, &'_ Vec<f64>)| (point.intercept, shift.clone(), point.weight.clone());
         let functions: Vec<_> = points.iter().zip(&shifts).map(linear).collect();
-        let functions: Vec<Linear<'_>> =
-            functions.iter().map(|(intercept, shift, weight)| Linear { intercept: *intercept, shift, weight }).collect();
-        if let Message::Curvature(_, _, [shift, scale]) = message {
+        let functions: Vec<LinearPredictor<'_>> =
+            functions.iter().map(|(intercept, shift, weight)| LinearPredictor { intercept: *intercept, shift, weight }).collect();
+        if let SoftmaxStepInput::Curvature(_, _, [shift, scale]) = message {
             if [shift.len(), scale.len()] != [design.width; 2] {
-                return Err(other());
+                return Err(schema_mismatch());
             }
-            let (affine, classes) = (Affine { shift, scale }, Classes { target, weight, factors });
-            let (total, sums) = curvature(self.level, &design, &functions, affine, classes, ONE_OF);
-            return Ok(Partial::Curvature(total, sums));
+            let (affine, classes) = (AffineTransform { shift, scale }, ClassTargets { target, weight, factors });
+            let (total, sums) = compute_hessian_sums(self.level, &design, &functions, affine, classes, WARMUP_STRIDE);
+            return Ok(SoftmaxPartial::Curvature(total, sums));
         }
-        let one_of = if let Message::Gradient(_, _, one_of) = message { (*one_of).max(1) } else { 1 };
-        let found = kernels::softmax(self.level, &design, &functions, target, weight, factors, one_of);
-        Ok(Partial::Gradient([found.weight, found.loss], found.residuals, found.sums))
+        let one_of = if let SoftmaxStepInput::Gradient(_, _, one_of) = message { (*one_of).max(1) } else { 1 };
+        let gradient = kernels::softmax(self.level, &design, &functions, target, weight, factors, one_of);
+        Ok(SoftmaxPartial::Gradient([gradient.weight, gradient.loss], gradient.residuals, gradient.sums))
     }
 
-    fn begin(&self, survey: &Survey, weights: &[f64], odd: u64) -> Result<Begun, LearnError> {
-        check(&self.schema, survey)?;
-        let factors = factors(&self.schema, survey.rows, (weights, odd), &self.class_weight)?;
-        let met: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-        let present = met.len() as f64;
+    fn initialize(
+        &self,
+        survey: &DesignStatistics,
+        weights: &[f64],
+        invalid_targets: u64,
+    ) -> Result<SoftmaxProgress, LearnError> {
+        check_training_data(&self.schema, survey)?;
+        let factors = class_weight_factors(&self.schema, survey.rows, (weights, invalid_targets), &self.class_weight)?;
+        let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
+        let present = present_classes.len() as f64;
         let totals: Vec<f64> = weights.iter().zip(&factors).map(|(w, f)| w * f).collect();
-        let choices = Choices {
+        let choices = ScalingOptions {
             fit_intercept: self.fit_intercept,
             standardization: self.standardization,
             class_weight: &ClassWeight::None,
             l2: self.l2,
         };
-        let scaling = Scaling::new(&self.schema, survey, choices)?;
+        let scaling = FeatureScaling::new(&self.schema, survey, choices)?;
         let weight: f64 = totals.iter().sum();
         if scaling.factor.iter().chain(&scaling.centre).any(|x| !x.is_finite()) || !weight.is_finite() {
             return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
-        let mut start = vec![0.0; self.classes() * self.side()];
+        let mut start = vec![0.0; self.classes() * self.coordinates_per_class()];
         if self.fit_intercept {
             let log = |total: f64| math::ln(total / weight);
-            let mean = met.iter().map(|class| log(totals[*class])).sum::<f64>() / present;
-            let starts = start.iter_mut().step_by(self.side()).zip(&totals);
-            starts.for_each(|(start, total)| *start = if *total > 0.0 { log(*total) - mean } else { NEVER });
+            let mean = present_classes.iter().map(|class| log(totals[*class])).sum::<f64>() / present;
+            let starts = start.iter_mut().step_by(self.coordinates_per_class()).zip(&totals);
+            starts.for_each(|(start, total)| *start = if *total > 0.0 { log(*total) - mean } else { ABSENT_CLASS_INTERCEPT });
         }
-        let l1 = self.coordinates(|f| self.l1 * f, &scaling);
-        let least = met.iter().map(|class| totals[*class] / weight).fold(1.0, f64::min);
-        let part = survey.rows as f64 / ONE_OF as f64;
-        let is_part_enough = part * least >= ROWS_EACH && part >= ROWS_EACH * start.len() as f64;
-        let (one_of, stop) =
-            match is_part_enough && self.stop.max_iterations >= NEAR.max_iterations && self.stop.tolerance < NEAR.tolerance {
-                true => (ONE_OF, NEAR),
-                false => (1, self.stop),
-            };
-        Ok(Begun { scaling, factors, totals, one_of, is_bent: false, optimizer: Lbfgs::new(start, l1, stop) })
+        let l1 = self.map_penalty_factors(|f| self.l1 * f, &scaling);
+        let rarest_fraction = present_classes.iter().map(|class| totals[*class] / weight).fold(1.0, f64::min);
+        let sample_rows = survey.rows as f64 / WARMUP_STRIDE as f64;
+        let is_sample_large_enough =
+            sample_rows * rarest_fraction >= MIN_WARMUP_ROWS && sample_rows >= MIN_WARMUP_ROWS * start.len() as f64;
+        let (one_of, stop) = match is_sample_large_enough
+            && self.stop.max_iterations >= WARMUP_STOP.max_iterations
+            && self.stop.tolerance < WARMUP_STOP.tolerance
+        {
+            true => (WARMUP_STRIDE, WARMUP_STOP),
+            false => (1, self.stop),
+        };
+        Ok(SoftmaxProgress { scaling, factors, totals, one_of, is_bent: false, optimizer: LbfgsOptimizer::new(start, l1, stop) })
     }
 
     /// Converts the coordinates of one class to a linear function of the stored columns.
-    fn point(&self, scaling: &Scaling, own: &[f64]) -> Point {
-        let (intercept, coefficients) = self.split(own);
-        Point::of(&self.schema, scaling, intercept, coefficients)
+    fn to_stored_space(&self, scaling: &FeatureScaling, class_point: &[f64]) -> LinearFunction {
+        let (intercept, coefficients) = self.split_intercept(class_point);
+        LinearFunction::from_standardized(&self.schema, scaling, intercept, coefficients)
     }
 
     /// Passes the loss and gradient to the optimizer, and ends the warm-up phase once that has stopped.
-    fn tell(&self, begun: &mut Begun, [weight, loss]: [f64; 2], residuals: &[f64], sums: &[f64]) -> Result<Status, LearnError> {
-        let (scaling, numeric) = (&begun.scaling, numeric_slots(&self.schema));
-        let mut gradient = Vec::with_capacity(self.classes() * self.side());
+    fn tell_gradient(
+        &self,
+        begun: &mut SoftmaxProgress,
+        [weight, loss]: [f64; 2],
+        residuals: &[f64],
+        sums: &[f64],
+    ) -> Result<OptimizerStatus, LearnError> {
+        let (scaling, numeric) = (&begun.scaling, numeric_feature_mask(&self.schema));
+        let mut gradient = Vec::with_capacity(self.classes() * self.coordinates_per_class());
         let width = self.schema.width();
         for (class, (residual, total)) in residuals.iter().zip(&begun.totals).enumerate() {
             if *total == 0.0 && self.fit_intercept {
-                gradient.resize(gradient.len() + self.side(), 0.0);
+                gradient.resize(gradient.len() + self.coordinates_per_class(), 0.0);
                 continue;
             }
             let sums = sums.get(class * width..(class + 1) * width).unwrap_or_default();
@@ -269,32 +289,32 @@ impl Softmax {
                 scaling.factor[j] * sum / weight
             }));
         }
-        let l2 = self.coordinates(|f| scaling.l2 * f * f, scaling);
+        let l2 = self.map_penalty_factors(|f| scaling.l2 * f * f, scaling);
         let at = begun.optimizer.ask();
         if gradient.len() != at.len() {
             return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
         gradient.iter_mut().zip(at).zip(&l2).for_each(|((g, x), l)| *g += l * x);
-        let value = loss / weight + half_squares(at, &l2);
+        let value = loss / weight + l2_penalty(at, &l2);
         let status = begun.optimizer.tell(value, &gradient);
         if !begun.optimizer.is_finite() {
-            return Err(overflow());
+            return Err(overflow_error());
         }
-        if begun.one_of == 1 || status == Status::Continue {
+        if begun.one_of == 1 || status == OptimizerStatus::Continue {
             return Ok(status);
         }
         begun.one_of = 1;
         // A dense preconditioner does not account for the kinks of an L1 penalty.
-        begun.is_bent = self.l1 == 0.0 && gradient.len() <= MOST_BENT;
+        begun.is_bent = self.l1 == 0.0 && gradient.len() <= MAX_HESSIAN_COORDINATES;
         if !begun.is_bent {
-            begun.optimizer = begun.optimizer.clone().onto(self.stop, None);
+            begun.optimizer = begun.optimizer.clone().warm_restart(self.stop, None);
         }
-        Ok(Status::Continue)
+        Ok(OptimizerStatus::Continue)
     }
 }
 
 /// Returns the class index that a target encodes, or `None` if it is not a valid class.
-pub(crate) fn class_of(target: f64, classes: usize) -> Option<usize> {
+pub(crate) fn class_index(target: f64, classes: usize) -> Option<usize> {
     (target >= 0.0 && target < classes as f64 && target.fract() == 0.0).then_some(target as usize)
 }
 
@@ -303,26 +323,26 @@ pub(crate) fn class_of(target: f64, classes: usize) -> Option<usize> {
 ///
 /// # Errors
 /// Returns an error if a target is not a valid class, or if there is only one class.
-pub(crate) fn factors(
-    schema: &Schema,
+pub(crate) fn class_weight_factors(
+    schema: &EncodedSchema,
     rows: u64,
-    (weights, odd): (&[f64], u64),
+    (weights, invalid_targets): (&[f64], u64),
     choice: &ClassWeight,
 ) -> Result<Vec<f64>, LearnError> {
     let data = |message: String| Err(LearnError::Data(message));
-    if odd > 0 {
+    if invalid_targets > 0 {
         return data(format!(
-            "{odd} of {rows} training rows have a target that is none of the classes: filter them in `prepare`"
+            "{invalid_targets} of {rows} training rows have a target that is none of the classes: filter them in `prepare`"
         ));
     }
-    let met: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-    if let [only] = met[..] {
+    let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
+    if let [only] = present_classes[..] {
         let class = &schema.classes[only];
         return data(format!(
             "all {rows} training rows with a positive weight have the target `{class}`: a classifier needs at least two classes"
         ));
     }
-    let (all, present): (f64, f64) = (weights.iter().sum(), met.len() as f64);
+    let (all, present): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
     Ok(match choice {
         ClassWeight::None => vec![1.0; weights.len()],
         ClassWeight::Given(factors) => factors.clone(),
@@ -330,132 +350,146 @@ pub(crate) fn factors(
     })
 }
 
-fn overflow() -> LearnError {
+fn overflow_error() -> LearnError {
     LearnError::Data("numeric overflow during training: scale the features down".into())
 }
 
-impl ElementwisePartial for Softmax {
-    fn estimate_vector_bytes(&self, state: &State) -> usize {
-        let coordinates = self.classes() * self.side();
+impl ElementwisePartial for SoftmaxLearner {
+    fn estimate_vector_bytes(&self, state: &SoftmaxState) -> usize {
+        let coordinates = self.classes() * self.coordinates_per_class();
         match &state.begun {
-            None => summed(2 * self.side()),
-            Some(begun) if begun.is_bent => summed(coordinates.pow(2) / 2),
-            Some(_) => summed(coordinates),
+            None => estimate_sum_bytes(2 * self.coordinates_per_class()),
+            Some(begun) if begun.is_bent => estimate_sum_bytes(coordinates.pow(2) / 2),
+            Some(_) => estimate_sum_bytes(coordinates),
         }
     }
 
-    fn select_vectors(partial: &mut Partial) -> Vec<&mut Vec<f64>> {
+    fn select_vectors(partial: &mut SoftmaxPartial) -> Vec<&mut Vec<f64>> {
         match partial {
-            Partial::Survey(survey, ..) => survey.select_sparse_sums(),
-            Partial::Gradient(.., sums) | Partial::Curvature(_, sums) => vec![sums],
-            Partial::Fault(_) => Vec::new(),
+            SoftmaxPartial::Survey(survey, ..) => survey.select_sparse_sums(),
+            SoftmaxPartial::Gradient(.., sums) | SoftmaxPartial::Curvature(_, sums) => vec![sums],
+            SoftmaxPartial::Fault(_) => Vec::new(),
         }
     }
 }
 
-impl Algorithm for Softmax {
-    type State = State;
-    type Message = Message;
-    type Chapter = ();
-    type Local = ();
-    type Partial = Partial;
-    type Output = Fitted;
+impl DistributedAlgorithm for SoftmaxLearner {
+    type State = SoftmaxState;
+    type StepInput = SoftmaxStepInput;
+    type BroadcastVariable = ();
+    type ShardState = ();
+    type Partial = SoftmaxPartial;
+    type Output = FitResult;
 
-    fn start(&self) -> Result<State, LearnError> {
-        Ok(State { begun: None, status: Status::Continue })
+    fn start(&self) -> Result<SoftmaxState, LearnError> {
+        Ok(SoftmaxState { begun: None, status: OptimizerStatus::Continue })
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
     }
 
-    fn message(&self, state: &State) -> Message {
-        let Some(begun) = &state.begun else { return Message::Survey };
+    fn step_input(&self, state: &SoftmaxState) -> SoftmaxStepInput {
+        let Some(begun) = &state.begun else { return SoftmaxStepInput::Survey };
         let at = if begun.is_bent { begun.optimizer.point() } else { begun.optimizer.ask() };
-        let points = at.chunks(self.side().max(1)).map(|own| self.point(&begun.scaling, own)).collect();
+        let points =
+            at.chunks(self.coordinates_per_class().max(1)).map(|own| self.to_stored_space(&begun.scaling, own)).collect();
         if begun.is_bent {
             let slots = [begun.scaling.centre.clone(), begun.scaling.factor.clone()];
-            return Message::Curvature(points, begun.factors.clone(), slots);
+            return SoftmaxStepInput::Curvature(points, begun.factors.clone(), slots);
         }
-        Message::Gradient(points, begun.factors.clone(), begun.one_of)
+        SoftmaxStepInput::Gradient(points, begun.factors.clone(), begun.one_of)
     }
 
-    fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
-        let answer = (!shard.range(Segment::Train).is_empty()).then(|| self.answer(message, shard));
-        answer.map(|answer| answer.unwrap_or_else(|e| Partial::Fault(e.to_string())))
+    fn partial(&self, message: &SoftmaxStepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<SoftmaxPartial> {
+        let result = (!shard.range(DataSplit::Train).is_empty()).then(|| self.compute_partial(message, shard));
+        result.map(|result| result.unwrap_or_else(|e| SoftmaxPartial::Fault(e.to_string())))
     }
 
-    fn sum_bytes(&self, message: &Message) -> usize {
+    fn estimate_total_bytes(&self, message: &SoftmaxStepInput) -> usize {
         match message {
-            Message::Survey => summed(2 * self.side()),
-            Message::Gradient(points, ..) => summed(points.len() * self.side()),
-            Message::Curvature(points, ..) => summed((points.len() * self.side()).pow(2) / 2),
+            SoftmaxStepInput::Survey => estimate_sum_bytes(2 * self.coordinates_per_class()),
+            SoftmaxStepInput::Gradient(points, ..) => estimate_sum_bytes(points.len() * self.coordinates_per_class()),
+            SoftmaxStepInput::Curvature(points, ..) => {
+                estimate_sum_bytes((points.len() * self.coordinates_per_class()).pow(2) / 2)
+            }
         }
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut SoftmaxState, total: Option<SoftmaxPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (total, &mut state.begun) {
             (None, _) => return Err(LearnError::Data("there are no training rows".into())),
-            (Some(Partial::Fault(fault)), _) => return Err(LearnError::Data(fault)),
-            (Some(Partial::Survey(survey, weights, odd)), begun) => *begun = Some(self.begin(&survey, &weights, odd)?),
-            (Some(Partial::Gradient(totals, residuals, sums)), Some(begun)) => {
-                state.status = self.tell(begun, totals, &residuals, &sums)?;
+            (Some(SoftmaxPartial::Fault(fault)), _) => return Err(LearnError::Data(fault)),
+            (Some(SoftmaxPartial::Survey(survey, weights, odd)), begun) => {
+                *begun = Some(self.initialize(&survey, &weights, odd)?)
             }
-            (Some(Partial::Curvature(weight, sums)), Some(begun)) => {
-                let l2 = self.coordinates(|f| begun.scaling.l2 * f * f, &begun.scaling);
-                let matrix = curvature::matrix(self.classes(), self.fit_intercept, &l2, (weight, &sums));
-                let known = Some(matrix).filter(Symmetric::is_finite);
-                (begun.is_bent, begun.optimizer) = (false, begun.optimizer.clone().onto(self.stop, known));
+            (Some(SoftmaxPartial::Gradient(totals, residuals, sums)), Some(begun)) => {
+                state.status = self.tell_gradient(begun, totals, &residuals, &sums)?;
             }
-            (Some(Partial::Gradient(..) | Partial::Curvature(..)), None) => {
+            (Some(SoftmaxPartial::Curvature(weight, sums)), Some(begun)) => {
+                let l2 = self.map_penalty_factors(|f| begun.scaling.l2 * f * f, &begun.scaling);
+                let matrix = softmax_hessian::assemble_hessian(self.classes(), self.fit_intercept, &l2, (weight, &sums));
+                let preconditioner = Some(matrix).filter(SymmetricMatrix::is_finite);
+                (begun.is_bent, begun.optimizer) = (false, begun.optimizer.clone().warm_restart(self.stop, preconditioner));
+            }
+            (Some(SoftmaxPartial::Gradient(..) | SoftmaxPartial::Curvature(..)), None) => {
                 return Err(LearnError::Data("training has not started".into()));
             }
         }
-        Ok(if state.status == Status::Continue { Progress::Continue } else { Progress::Done })
+        Ok(if state.status == OptimizerStatus::Continue { AlgorithmProgress::Continue } else { AlgorithmProgress::Done })
     }
 
-    fn report(&self, state: &State) -> Vec<Report> {
+    fn report(&self, state: &SoftmaxState) -> Vec<ProgressMetric> {
         let Some(begun) = state.begun.as_ref().filter(|begun| begun.optimizer.objective().is_finite()) else { return Vec::new() };
         let objective = begun.optimizer.objective();
         vec![
-            Report { name: "loss".into(), value: objective - self.penalty(begun, begun.optimizer.point()) },
-            Report { name: "objective".into(), value: objective },
-            Report { name: "relative_gradient".into(), value: begun.optimizer.relative_gradient() },
+            ProgressMetric { name: "loss".into(), value: objective - self.penalty(begun, begun.optimizer.point()) },
+            ProgressMetric { name: "objective".into(), value: objective },
+            ProgressMetric { name: "relative_gradient".into(), value: begun.optimizer.relative_gradient() },
         ]
     }
 
-    fn finish(&self, state: State) -> Result<Fitted, LearnError> {
+    fn finish(&self, state: SoftmaxState) -> Result<FitResult, LearnError> {
         let begun = state.begun.ok_or_else(|| LearnError::Data("training has not started".into()))?;
         let point = begun.optimizer.point();
         let class = |own: &[f64]| {
-            let (intercept, coefficients) = self.split(own);
-            begun.scaling.to_schema(&self.schema, intercept, coefficients)
+            let (intercept, coefficients) = self.split_intercept(own);
+            begun.scaling.to_schema_scale(&self.schema, intercept, coefficients)
         };
-        let (intercepts, coefficients): (Vec<f64>, Vec<Vec<f64>>) = point.chunks(self.side().max(1)).map(class).unzip();
+        let (intercepts, coefficients): (Vec<f64>, Vec<Vec<f64>>) =
+            point.chunks(self.coordinates_per_class().max(1)).map(class).unzip();
         let loss = begun.optimizer.objective() - self.penalty(&begun, point);
         if !loss.is_finite() || intercepts.iter().chain(coefficients.iter().flatten()).any(|c| !c.is_finite()) {
-            return Err(overflow());
+            return Err(overflow_error());
         }
         let converged = match state.status {
-            Status::Converged => true,
-            Status::Stalled => begun.optimizer.relative_gradient() <= STALLED_CONVERGED,
-            Status::Continue | Status::Exhausted => false,
+            OptimizerStatus::Converged => true,
+            OptimizerStatus::Stalled => begun.optimizer.relative_gradient() <= STALLED_TOLERANCE,
+            OptimizerStatus::Continue | OptimizerStatus::Exhausted => false,
         };
-        let names = self.schema.dense_slots();
-        let still = listed(names.iter().filter(|(j, _)| begun.scaling.factor[*j] == 0.0).map(|(_, name)| name.as_str()));
-        let mut warnings: Vec<String> =
-            still.map(|list| format!("these features are constant in the training rows and get a coefficient of 0: {list}")).into_iter().collect();
-        let never = self.schema.classes.iter().zip(&begun.totals).filter(|(_, total)| **total == 0.0 && self.fit_intercept);
-        warnings.extend(never.map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is always 0")));
+        let names = self.schema.dense_feature_names();
+        let constant =
+            format_name_list(names.iter().filter(|(j, _)| begun.scaling.factor[*j] == 0.0).map(|(_, name)| name.as_str()));
+        let mut warnings: Vec<String> = constant
+            .map(|list| format!("these features are constant in the training rows and get a coefficient of 0: {list}"))
+            .into_iter()
+            .collect();
+        let absent_classes =
+            self.schema.classes.iter().zip(&begun.totals).filter(|(_, total)| **total == 0.0 && self.fit_intercept);
+        warnings.extend(
+            absent_classes
+                .map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is always 0")),
+        );
         if !converged {
             let steps = begun.optimizer.iterations();
             warnings.push(format!(
-                "the solver did not converge after {steps} iterations; increase `max_iterations`, or set `l2` above 0 if the classes are perfectly separated"
+                "the solver did not converge after {steps} iterations; increase `max_iterations`, or set `l2` above 0 if \
+                 the classes are perfectly separated"
             ));
         }
         let model = Model::Softmax(SoftmaxModel { intercepts, coefficients });
-        Ok(Fitted {
-            expected: crate::explain::linear::expected(&model, &self.schema, &begun.scaling.mean),
+        Ok(FitResult {
+            expected: crate::explain::linear::expected_contributions(&model, &self.schema, &begun.scaling.mean),
             model,
             iterations: begun.optimizer.iterations(),
             converged,

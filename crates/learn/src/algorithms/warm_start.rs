@@ -7,39 +7,48 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::gradient_boosting::{PARAMS, objective};
+use super::gradient_boosting::{PARAMS, parse_objective};
 use crate::algorithm::LearnError;
 use crate::model::Model;
-use crate::params::Params;
-use crate::shard::Schema;
+use crate::parameter_reader::ParameterReader;
+use crate::shard::EncodedSchema;
 use crate::trees::model::TreeModel;
-use crate::trees::objective::Objective;
+use crate::trees::objective::TreeObjective;
 
 /// The name of the parameter.
 pub const NAME: &str = "warm_start";
 
-fn wrong(message: impl Into<String>) -> LearnError {
+fn warm_start_error(message: impl Into<String>) -> LearnError {
     LearnError::param(NAME, message)
 }
 
 /// Returns the model to continue from, if any. While parameters are validated without a schema, the value is still a
 /// model reference, and the result is `None`.
-pub(super) fn earlier(params: &Params<'_>, objective: Objective, schema: &Schema) -> Result<Option<TreeModel>, LearnError> {
+pub(super) fn parse_initial_model(
+    params: &ParameterReader<'_>,
+    objective: TreeObjective,
+    schema: &EncodedSchema,
+) -> Result<Option<TreeModel>, LearnError> {
     let value = match params.get(NAME) {
         None | Some(Value::Null) => return Ok(None),
         Some(value) => value,
     };
     match value.as_str() {
         Some(name) if schema.features.is_empty() && !name.is_empty() => return Ok(None),
-        Some(name) if !name.is_empty() => return Err(wrong(format!("model `{name}` was not loaded before training started"))),
-        _ if schema.features.is_empty() => return Err(wrong(format!("{value} is not a model reference: expected NAME@VERSION"))),
+        Some(name) if !name.is_empty() => {
+            return Err(warm_start_error(format!("model `{name}` was not loaded before training started")));
+        }
+        _ if schema.features.is_empty() => {
+            return Err(warm_start_error(format!("{value} is not a model reference: expected NAME@VERSION")));
+        }
         _ => {}
     }
-    let model: Model = serde_json::from_value(value.clone()).map_err(|e| wrong(format!("the earlier model is corrupt: {e}")))?;
-    let Model::Trees(model) = model else { return Err(wrong("the earlier model is not a tree model")) };
+    let model: Model =
+        serde_json::from_value(value.clone()).map_err(|e| warm_start_error(format!("the earlier model is corrupt: {e}")))?;
+    let Model::Trees(model) = model else { return Err(warm_start_error("the earlier model is not a tree model")) };
     model.check(schema)?;
     if (model.task, model.link) != (objective.task(), objective.link()) {
-        return Err(wrong("the earlier model was trained with a different objective"));
+        return Err(warm_start_error("the earlier model was trained with a different objective"));
     }
     Ok(Some(model))
 }
@@ -48,30 +57,30 @@ pub(super) fn earlier(params: &Params<'_>, objective: Objective, schema: &Schema
 ///
 /// # Errors
 /// Returns an error if the objective or one of its parameters differs.
-pub fn may_continue(params: &BTreeMap<String, Value>, before: &BTreeMap<String, Value>) -> Result<(), LearnError> {
+pub fn check_same_objective(params: &BTreeMap<String, Value>, before: &BTreeMap<String, Value>) -> Result<(), LearnError> {
     // The number of classes is not compared here. It comes from the data, and the model's schema records it.
-    let of = |values| objective(&Params::new(values, PARAMS)?, 0);
-    if of(params)? == of(before)? {
+    let objective_of = |values| parse_objective(&ParameterReader::new(values, PARAMS)?, 0);
+    if objective_of(params)? == objective_of(before)? {
         return Ok(());
     }
-    Err(wrong("the model was trained with a different objective: the objective and its parameters must stay the same"))
+    Err(warm_start_error("the model was trained with a different objective: the objective and its parameters must stay the same"))
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::params::map_of;
+    use crate::parameter_reader::to_parameter_map;
     use serde_json::json;
 
     fn check(params: Value, before: Value, expected: &str) {
-        let found = may_continue(&map_of(&params).unwrap(), &map_of(&before).unwrap());
+        let found = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&before).unwrap());
         let text = found.map_or_else(|e| e.to_string(), |()| "fine".into());
         assert!(text.contains(expected), "{params} {before}: {text}");
     }
 
     #[test]
-    fn only_the_objective_must_stay() {
+    fn warm_start_requires_only_the_same_objective() {
         check(json!({"task": "binary", "trees": 5}), json!({"objective": "binary", "max_leaves": 3}), "fine");
         check(json!({"objective": "absolute"}), json!({"objective": "huber"}), "different objective");
         check(json!({"objective": "quantile", "probability": 0.9}), json!({"objective": "quantile"}), "different objective");

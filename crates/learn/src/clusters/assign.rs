@@ -6,21 +6,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::points::{Block, Centres, PointBlock, Space, not_below_zero, square};
-use crate::algorithm::Merge;
-use crate::kernels::level::Kernel;
-use crate::kernels::{Design, LANES, Level, Vector};
+use super::distances::{DenseRowBlock, FeatureSpace, PackedCenters, PointBlock, clamp_non_negative, squared_distance};
+use crate::algorithm::MergeablePartial;
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 
 /// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
-const FAR: usize = 8;
+const FARTHEST_ROWS: usize = 8;
 /// The number of rows whose distances to their own centers are computed together.
-const FEW: usize = 4;
+const INTERLEAVED_ROWS: usize = 4;
 /// The target number of coordinates in one chunk of rows.
-const TOGETHER: usize = 1 << 14;
+const CHUNK_VALUES: usize = 1 << 14;
 
 /// The per-cluster sums for one set of centers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Assigned {
+pub struct ClusterAssignment {
     /// Σ weight · squared distance.
     pub(super) sse: f64,
     pub(super) weights: Vec<f64>,
@@ -30,45 +30,45 @@ pub struct Assigned {
     pub(super) far: Vec<(f64, Vec<f64>)>,
 }
 
-pub(super) fn add(left: &mut [f64], right: &[f64]) {
+pub(super) fn add_elementwise(left: &mut [f64], right: &[f64]) {
     left.iter_mut().zip(right).for_each(|(l, r)| *l += r);
 }
 
-impl Merge for Assigned {
+impl MergeablePartial for ClusterAssignment {
     fn merge(&mut self, right: Self) {
         self.sse += right.sse;
-        add(&mut self.weights, &right.weights);
-        add(&mut self.sums, &right.sums);
+        add_elementwise(&mut self.weights, &right.weights);
+        add_elementwise(&mut self.sums, &right.sums);
         self.far.extend(right.far);
         self.far.sort_by(|a, b| b.0.total_cmp(&a.0));
-        self.far.truncate(FAR);
+        self.far.truncate(FARTHEST_ROWS);
     }
 }
 
-impl Assigned {
-    pub(super) fn is_far(&self, square: f64) -> bool {
-        self.far.len() < FAR || self.far.last().is_some_and(|(last, _)| square > *last)
+impl ClusterAssignment {
+    pub(super) fn is_among_farthest(&self, square: f64) -> bool {
+        self.far.len() < FARTHEST_ROWS || self.far.last().is_some_and(|(last, _)| square > *last)
     }
 
     #[cold]
-    pub(super) fn keep(&mut self, square: f64, point: Vec<f64>) {
-        let place = self.far.partition_point(|(other, _)| *other >= square);
-        self.far.insert(place, (square, point));
-        self.far.truncate(FAR);
+    pub(super) fn insert_farthest(&mut self, square: f64, point: Vec<f64>) {
+        let position = self.far.partition_point(|(other, _)| *other >= square);
+        self.far.insert(position, (square, point));
+        self.far.truncate(FARTHEST_ROWS);
     }
 }
 
 /// The assignments and distance bounds that a shard carries from one iteration to the next.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct AssignmentCache {
     /// The centers of the previous iteration, relative to the origin and concatenated.
-    centres: Vec<f64>,
+    centers: Vec<f64>,
     /// For each row, its center and a lower bound on the distance to every other center. A negative bound means
     /// unknown.
     rows: Vec<(u32, f32)>,
 }
 
-impl Known {
+impl AssignmentCache {
     pub(super) fn bytes(&self) -> usize {
         size_of_val(self.rows.as_slice())
     }
@@ -79,28 +79,29 @@ impl Known {
 ///
 /// # Panics
 /// Panics if the design matrix has no features, or a different number than `space`.
-pub(super) fn assign(
-    level: Level,
-    (space, design, weight): (&Space, &Design<'_>, Option<&[f64]>),
-    (centres, origin): (&[f64], &[f64]),
-    known: &mut Known,
-) -> Assigned {
+pub(super) fn assign_rows(
+    level: SimdLevel,
+    (space, design, weight): (&FeatureSpace, &DesignMatrix<'_>, Option<&[f64]>),
+    (centers, origin): (&[f64], &[f64]),
+    cache: &mut AssignmentCache,
+) -> ClusterAssignment {
     let width = design.width;
     assert!(space.width() == width && width > 0, "the design matrix must match the feature space");
     if design.is_all_sparse() {
-        return super::sparse::assign(design, weight, centres, origin);
+        return super::sparse::assign_sparse_rows(design, weight, centers, origin);
     }
-    let moved: Vec<f64> = centres.chunks_exact(width).flat_map(|centre| centre.iter().zip(origin).map(|(c, o)| c - o)).collect();
-    let count = moved.len() / width;
-    if known.centres.len() != moved.len() || known.rows.len() != design.rows {
-        *known = Known { centres: Vec::new(), rows: vec![(0, -1.0); design.rows] };
+    let shifted: Vec<f64> =
+        centers.chunks_exact(width).flat_map(|centre| centre.iter().zip(origin).map(|(c, o)| c - o)).collect();
+    let count = shifted.len() / width;
+    if cache.centers.len() != shifted.len() || cache.rows.len() != design.rows {
+        *cache = AssignmentCache { centers: Vec::new(), rows: vec![(0, -1.0); design.rows] };
     }
-    let out = Assigned { sse: 0.0, weights: vec![0.0; count], sums: vec![0.0; count * width], far: Vec::new() };
-    let bounds = Bounds::new(&moved, &known.centres, (width, design.rows));
-    let packed = Centres::new(centres, origin);
+    let out = ClusterAssignment { sse: 0.0, weights: vec![0.0; count], sums: vec![0.0; count * width], far: Vec::new() };
+    let bounds = CenterBounds::new(&shifted, &cache.centers, (width, design.rows));
+    let packed = PackedCenters::new(centers, origin);
     let mut out =
-        level.run(Assign { space, design, weight, origin, centres: &moved, packed, bounds, rows: &mut known.rows, out });
-    known.centres = moved;
+        level.run(AssignKernel { space, design, weight, origin, centers: &shifted, packed, bounds, rows: &mut cache.rows, out });
+    cache.centers = shifted;
     for (sums, weight) in out.sums.chunks_exact_mut(width).zip(&out.weights) {
         sums.iter_mut().zip(origin).for_each(|(sum, origin)| *sum += weight * origin);
     }
@@ -108,59 +109,62 @@ pub(super) fn assign(
 }
 
 /// Distance bounds that follow from the positions of the centers.
-struct Bounds {
+struct CenterBounds {
     /// For each center, a lower bound on the distance to the nearest other center.
-    apart: Vec<f64>,
+    separation: Vec<f64>,
     /// For each center, an upper bound on how far any other center has moved.
     others_moved: Vec<f64>,
     /// The computed squared distances differ from ‖x − c‖² by less than this fraction of ‖x‖² + ‖c‖².
-    share: f64,
+    relative_error: f64,
     /// The largest ‖c‖².
-    largest: f64,
+    max_squared_norm: f64,
 }
 
-impl Bounds {
-    fn new(centres: &[f64], before: &[f64], (width, rows): (usize, usize)) -> Self {
+impl CenterBounds {
+    fn new(centers: &[f64], before: &[f64], (width, rows): (usize, usize)) -> Self {
         // This is well above the rounding error of a dot product of this length.
         let share = 4.0 * (width + 8) as f64 * f64::EPSILON;
-        let count = centres.len() / width;
-        let each = || centres.chunks_exact(width);
+        let count = centers.len() / width;
+        let each = || centers.chunks_exact(width);
         let mut others_moved = vec![0.0; count];
-        for (own, (now, before)) in each().zip(before.chunks_exact(width)).enumerate() {
-            let moved = square(now, before).sqrt() * (1.0 + share);
-            let others =
-                others_moved.iter_mut().enumerate().filter(|(other, most)| *other != own && (moved.is_nan() || moved > **most));
-            others.for_each(|(_, most)| *most = moved);
+        for (index, (now, before)) in each().zip(before.chunks_exact(width)).enumerate() {
+            let moved = squared_distance(now, before).sqrt() * (1.0 + share);
+            let others = others_moved
+                .iter_mut()
+                .enumerate()
+                .filter(|(other, bound)| *other != index && (moved.is_nan() || moved > **bound));
+            others.for_each(|(_, bound)| *bound = moved);
         }
         // The pairwise distances between centers pay off only if there are many rows.
         let mut apart = vec![0.0; count];
         if count * count < rows {
-            for (own, (centre, apart)) in each().zip(&mut apart).enumerate() {
-                let others = each().enumerate().filter(|(other, _)| *other != own);
-                *apart = others.map(|(_, other)| square(centre, other)).fold(f64::INFINITY, f64::min).sqrt() * (1.0 - share);
+            for (index, (centre, apart)) in each().zip(&mut apart).enumerate() {
+                let others = each().enumerate().filter(|(other, _)| *other != index);
+                *apart =
+                    others.map(|(_, other)| squared_distance(centre, other)).fold(f64::INFINITY, f64::min).sqrt() * (1.0 - share);
             }
         }
         let largest = each().map(|centre| centre.iter().map(|c| c * c).sum()).fold(0.0, f64::max);
-        Self { apart, others_moved, share, largest }
+        Self { separation: apart, others_moved, relative_error: share, max_squared_norm: largest }
     }
 }
 
 /// The SIMD kernel of the assignment step.
-struct Assign<'a> {
-    space: &'a Space,
-    design: &'a Design<'a>,
+struct AssignKernel<'a> {
+    space: &'a FeatureSpace,
+    design: &'a DesignMatrix<'a>,
     weight: Option<&'a [f64]>,
     origin: &'a [f64],
     /// The centers relative to the origin, concatenated. `packed` holds them in the layout of the distance kernel.
-    centres: &'a [f64],
-    packed: Centres,
-    bounds: Bounds,
+    centers: &'a [f64],
+    packed: PackedCenters,
+    bounds: CenterBounds,
     rows: &'a mut [(u32, f32)],
-    out: Assigned,
+    out: ClusterAssignment,
 }
 
 /// Working buffers for one chunk of rows.
-struct Chunk {
+struct ChunkBuffers {
     /// The coordinates of the rows, block by block.
     points: Vec<[f64; LANES]>,
     /// ‖x‖² of each row. The next two fields hold its cluster and its squared distance to that center.
@@ -168,55 +172,55 @@ struct Chunk {
     clusters: Vec<u32>,
     squares: Vec<f64>,
     /// The rows that must be compared with all centers.
-    open: Vec<u32>,
+    unresolved: Vec<u32>,
     /// The coordinates of one block of unresolved rows.
     gathered: Vec<[f64; LANES]>,
     /// Their values of ‖c‖²/2 − x·c for all centers.
-    all: Vec<[[f64; LANES]; Centres::SIDE_BY_SIDE]>,
+    products: Vec<[[f64; LANES]; PackedCenters::GROUP_SIZE]>,
 }
 
-impl Kernel for Assign<'_> {
-    type Output = Assigned;
+impl SimdKernel for AssignKernel<'_> {
+    type Output = ClusterAssignment;
 
     #[inline(always)]
-    fn run<V: Vector>(mut self) -> Assigned {
+    fn run<V: SimdVector>(mut self) -> ClusterAssignment {
         let (width, all) = (self.design.width, self.design.rows);
-        let blocks = (TOGETHER / LANES / width).clamp(1, 64);
+        let blocks = (CHUNK_VALUES / LANES / width).clamp(1, 64);
         let rows = blocks * LANES;
-        let mut chunk = Chunk {
+        let mut chunk = ChunkBuffers {
             points: vec![[0.0; LANES]; width * blocks],
             norms: vec![0.0; rows],
             clusters: vec![0; rows],
             squares: vec![0.0; rows],
-            open: Vec::with_capacity(rows),
+            unresolved: Vec::with_capacity(rows),
             gathered: vec![[0.0; LANES]; width],
-            all: vec![[[0.0; LANES]; Centres::SIDE_BY_SIDE]; self.packed.halves.len()],
+            products: vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.packed.half_norms.len()],
         };
         for first in (0..all).step_by(rows) {
             let end = all.min(first + rows);
-            chunk.open.clear();
+            chunk.unresolved.clear();
             for (block, at) in (first..end).step_by(LANES).enumerate() {
-                self.follow(&mut chunk, block, at, LANES.min(end - at));
+                self.check_bounds(&mut chunk, block, at, LANES.min(end - at));
             }
-            for from in (0..chunk.open.len()).step_by(LANES) {
-                self.look::<V>(&mut chunk, from, first);
+            for from in (0..chunk.unresolved.len()).step_by(LANES) {
+                self.search_all_centers::<V>(&mut chunk, from, first);
             }
             for (block, at) in (first..end).step_by(LANES).enumerate() {
-                self.sum_up(&chunk, block, at, LANES.min(end - at));
+                self.accumulate_block(&chunk, block, at, LANES.min(end - at));
             }
         }
         self.out
     }
 }
 
-impl Assign<'_> {
+impl AssignKernel<'_> {
     /// Reads a block of rows and computes the distances to their previous centers. Rows whose bounds cannot prove that
     /// this center is still the nearest are marked as unresolved.
     #[inline(always)]
-    fn follow(&mut self, chunk: &mut Chunk, block: usize, at: usize, rows: usize) {
+    fn check_bounds(&mut self, chunk: &mut ChunkBuffers, block: usize, at: usize, rows: usize) {
         let width = self.design.width;
         let points = &mut chunk.points[block * width..][..width];
-        self.space.fill(self.design, self.origin, at, rows, points);
+        self.space.fill_block(self.design, self.origin, at, rows, points);
         let mut norms = [0.0; LANES];
         for line in points.iter() {
             for lane in 0..LANES {
@@ -224,68 +228,69 @@ impl Assign<'_> {
             }
         }
         chunk.norms[block * LANES..][..LANES].copy_from_slice(&norms);
-        let known = &mut self.rows[at..at + rows];
+        let cached = &mut self.rows[at..at + rows];
         let (mut clusters, mut lower) = ([0; LANES], [-1.0; LANES]);
-        for (lane, (cluster, least)) in known.iter().enumerate() {
+        for (lane, (cluster, least)) in cached.iter().enumerate() {
             (clusters[lane], lower[lane]) = (*cluster, f64::from(*least));
         }
-        let mut squares = own(points, self.centres, &self.packed, &clusters);
-        let mut is_open = [true; LANES];
+        let mut squares = own_center_products(points, self.centers, &self.packed, &clusters);
+        let mut is_unresolved = [true; LANES];
         for lane in 0..LANES {
-            let (cluster, doubt) = (clusters[lane] as usize, self.bounds.share * (norms[lane] + self.bounds.largest));
-            squares[lane] = not_below_zero(norms[lane] + 2.0 * squares[lane]);
-            let kept = lower[lane] - self.bounds.others_moved[cluster];
-            let apart = self.bounds.apart[cluster] - (squares[lane] + doubt).sqrt();
-            let bound = if kept > apart { kept } else { apart };
+            let (cluster, error_margin) =
+                (clusters[lane] as usize, self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm));
+            squares[lane] = clamp_non_negative(norms[lane] + 2.0 * squares[lane]);
+            let previous_bound = lower[lane] - self.bounds.others_moved[cluster];
+            let separation_bound = self.bounds.separation[cluster] - (squares[lane] + error_margin).sqrt();
+            let bound = if previous_bound > separation_bound { previous_bound } else { separation_bound };
             lower[lane] = bound;
             // The negated form also marks the row as unresolved if any value is NaN.
-            is_open[lane] = !(lower[lane] > 0.0 && bound * bound > squares[lane] + 2.0 * doubt);
+            is_unresolved[lane] = !(lower[lane] > 0.0 && bound * bound > squares[lane] + 2.0 * error_margin);
         }
         chunk.clusters[block * LANES..][..LANES].copy_from_slice(&clusters);
         chunk.squares[block * LANES..][..LANES].copy_from_slice(&squares);
-        for (lane, known) in known.iter_mut().enumerate() {
-            known.1 = rounded_down(lower[lane]);
-            if is_open[lane] {
-                chunk.open.push((block * LANES + lane) as u32);
+        for (lane, cached) in cached.iter_mut().enumerate() {
+            cached.1 = rounded_down(lower[lane]);
+            if is_unresolved[lane] {
+                chunk.unresolved.push((block * LANES + lane) as u32);
             }
         }
     }
 
     /// Compares one block of unresolved rows with all centers.
     #[inline(always)]
-    fn look<V: Vector>(&mut self, chunk: &mut Chunk, from: usize, first: usize) {
+    fn search_all_centers<V: SimdVector>(&mut self, chunk: &mut ChunkBuffers, from: usize, first: usize) {
         let width = self.design.width;
-        let open = &chunk.open[from..chunk.open.len().min(from + LANES)];
+        let open = &chunk.unresolved[from..chunk.unresolved.len().min(from + LANES)];
         let mut norms = [0.0; LANES];
         for (lane, row) in open.iter().enumerate() {
-            let (block, own) = (*row as usize / LANES, *row as usize % LANES);
+            let (block, source_lane) = (*row as usize / LANES, *row as usize % LANES);
             norms[lane] = chunk.norms[*row as usize];
             for (line, points) in chunk.gathered.iter_mut().zip(&chunk.points[block * width..][..width]) {
-                line[lane] = points[own];
+                line[lane] = points[source_lane];
             }
         }
-        self.packed.each::<V>(&chunk.gathered, &mut chunk.all);
-        let (mut at, mut least, mut next) = ([0; LANES], [f64::INFINITY; LANES], [f64::INFINITY; LANES]);
-        for (centre, products) in (0..self.packed.count as u32).zip(chunk.all.as_flattened()) {
+        self.packed.compute_products::<V>(&chunk.gathered, &mut chunk.products);
+        let (mut at, mut nearest_square, mut second_square) = ([0; LANES], [f64::INFINITY; LANES], [f64::INFINITY; LANES]);
+        for (centre, products) in (0..self.packed.count as u32).zip(chunk.products.as_flattened()) {
             for lane in 0..LANES {
-                let square = not_below_zero(norms[lane] + 2.0 * products[lane]);
-                let nearer = square < least[lane];
-                let farther = if square < next[lane] { square } else { next[lane] };
-                next[lane] = if nearer { least[lane] } else { farther };
+                let square = clamp_non_negative(norms[lane] + 2.0 * products[lane]);
+                let nearer = square < nearest_square[lane];
+                let farther = if square < second_square[lane] { square } else { second_square[lane] };
+                second_square[lane] = if nearer { nearest_square[lane] } else { farther };
                 at[lane] = if nearer { centre } else { at[lane] };
-                least[lane] = if nearer { square } else { least[lane] };
+                nearest_square[lane] = if nearer { square } else { nearest_square[lane] };
             }
         }
         for (lane, row) in open.iter().enumerate() {
             let row = *row as usize;
-            (chunk.clusters[row], chunk.squares[row]) = (at[lane], least[lane]);
-            let doubt = self.bounds.share * (norms[lane] + self.bounds.largest);
-            self.rows[first + row] = (at[lane], rounded_down((next[lane] - doubt).sqrt()));
+            (chunk.clusters[row], chunk.squares[row]) = (at[lane], nearest_square[lane]);
+            let error_margin = self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm);
+            self.rows[first + row] = (at[lane], rounded_down((second_square[lane] - error_margin).sqrt()));
         }
     }
 
     #[inline(always)]
-    fn sum_up(&mut self, chunk: &Chunk, block: usize, at: usize, rows: usize) {
+    fn accumulate_block(&mut self, chunk: &ChunkBuffers, block: usize, at: usize, rows: usize) {
         let width = self.design.width;
         let points = &chunk.points[block * width..][..width];
         for lane in 0..rows {
@@ -303,8 +308,8 @@ impl Assign<'_> {
                     *sum += weight * line[lane];
                 }
             }
-            if weight > 0.0 && self.out.is_far(square) {
-                self.out.keep(square, PointBlock::Dense(points).point(self.origin, lane));
+            if weight > 0.0 && self.out.is_among_farthest(square) {
+                self.out.insert_farthest(square, PointBlock::Dense(points).point(self.origin, lane));
             }
         }
     }
@@ -313,28 +318,28 @@ impl Assign<'_> {
 /// Returns ‖c‖²/2 − x·c for each row of a block and its own center, in the same order of operations as the full
 /// distance kernel.
 #[inline(always)]
-fn own(points: &Block, centres: &[f64], packed: &Centres, clusters: &[u32; LANES]) -> [f64; LANES] {
+fn own_center_products(points: &DenseRowBlock, centers: &[f64], packed: &PackedCenters, clusters: &[u32; LANES]) -> [f64; LANES] {
     let (width, mut out) = (points.len(), [0.0; LANES]);
-    for (part, clusters) in clusters.as_chunks::<FEW>().0.iter().enumerate() {
-        let mut sums = [0.0; FEW];
-        for few in 0..FEW {
-            sums[few] = packed.halves.as_flattened()[clusters[few] as usize];
+    for (part, clusters) in clusters.as_chunks::<INTERLEAVED_ROWS>().0.iter().enumerate() {
+        let mut sums = [0.0; INTERLEAVED_ROWS];
+        for row in 0..INTERLEAVED_ROWS {
+            sums[row] = packed.half_norms.as_flattened()[clusters[row] as usize];
         }
         let [a, b, c, d] = *clusters;
         let [a, b, c, d] = [
-            &centres[a as usize * width..],
-            &centres[b as usize * width..],
-            &centres[c as usize * width..],
-            &centres[d as usize * width..],
+            &centers[a as usize * width..],
+            &centers[b as usize * width..],
+            &centers[c as usize * width..],
+            &centers[d as usize * width..],
         ];
         let pairs = a[..width].iter().zip(&b[..width]).zip(c[..width].iter().zip(&d[..width]));
         for (line, ((a, b), (c, d))) in points.iter().zip(pairs) {
             let own = [*a, *b, *c, *d];
-            for few in 0..FEW {
-                sums[few] -= line[part * FEW + few] * own[few];
+            for row in 0..INTERLEAVED_ROWS {
+                sums[row] -= line[part * INTERLEAVED_ROWS + row] * own[row];
             }
         }
-        out[part * FEW..][..FEW].copy_from_slice(&sums);
+        out[part * INTERLEAVED_ROWS..][..INTERLEAVED_ROWS].copy_from_slice(&sums);
     }
     out
 }
@@ -356,12 +361,12 @@ fn rounded_down(bound: f64) -> f32 {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     /// Covers rows at centers, between centers, far away and with missing values, and centers that move a little, a lot
     /// or not at all.
     #[test]
-    fn what_is_known_never_shows() {
+    fn cached_bounds_do_not_change_the_result() {
         let rows = 1_500;
         let value = |i: usize, j: usize| match i % 50 {
             0 => ((i * 31 + j * 17) % 5) as f64,
@@ -370,26 +375,31 @@ mod tests {
             3 => 1e6 + (i * 7 % 11) as f64 / 3.0,
             _ => (i % 9 * 10) as f64 + ((i * 7_919 + j * 104_729) % 1_009) as f64 / 100.0,
         };
-        let feature = |j: usize| Feature { name: j.to_string(), kind: FeatureKind::Numeric { shift: 0.5, scale: 2.0 } };
-        let schema = Schema { features: (0..3).map(feature).collect(), classes: Vec::new() };
-        let columns = (0..3).map(|j| Column::F64((0..rows).map(|i| value(i, j)).collect())).collect();
+        let feature = |j: usize| EncodedFeature { name: j.to_string(), kind: FeatureKind::Numeric { shift: 0.5, scale: 2.0 } };
+        let schema = EncodedSchema { features: (0..3).map(feature).collect(), classes: Vec::new() };
+        let columns = (0..3).map(|j| EncodedColumn::F64((0..rows).map(|i| value(i, j)).collect())).collect();
         let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
-        let design = Design::new(&schema, &shard, 0..rows).unwrap();
-        let (space, weight) = (Space::of(&schema), (0..rows).map(|i| (i % 3) as f64).collect::<Vec<_>>());
+        let design = DesignMatrix::new(&schema, &shard, 0..rows).unwrap();
+        let (space, weight) = (FeatureSpace::from_schema(&schema), (0..rows).map(|i| (i % 3) as f64).collect::<Vec<_>>());
         for count in [1, 5, 12] {
-            let mut known = Known::default();
+            let mut known = AssignmentCache::default();
             let mut centres: Vec<f64> = (0..count * 3).map(|i| (i / 3 * 20) as f64).collect();
             for step in 0..12 {
                 let mut spared = 0;
-                for level in Level::available() {
-                    let find = |known: &mut Known| {
-                        let found = assign(level, (&space, &design, Some(&weight)), (&centres, &[3.0, -1.0, 0.0]), known);
+                for level in SimdLevel::available() {
+                    let find = |known: &mut AssignmentCache| {
+                        let found = assign_rows(level, (&space, &design, Some(&weight)), (&centres, &[3.0, -1.0, 0.0]), known);
                         let far: Vec<_> =
                             found.far.iter().flat_map(|(square, point)| std::iter::once(square).chain(point)).collect();
                         let all = found.weights.iter().chain(&found.sums).chain([&found.sse]).chain(far);
                         all.map(|x| x.to_bits()).collect::<Vec<_>>()
                     };
-                    assert_eq!(find(&mut known), find(&mut Known::default()), "{count} centres, step {step}, {}", level.name());
+                    assert_eq!(
+                        find(&mut known),
+                        find(&mut AssignmentCache::default()),
+                        "{count} centres, step {step}, {}",
+                        level.name()
+                    );
                     spared += known.rows.iter().filter(|(_, least)| *least > 0.0).count();
                 }
                 assert!(spared > rows / 2, "bounds of {spared} rows");

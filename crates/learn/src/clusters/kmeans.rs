@@ -6,26 +6,26 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::assign::{Assigned, Known, add, assign};
+use super::assign::{AssignmentCache, ClusterAssignment, add_elementwise, assign_rows};
+use super::distances::{FeatureSpace, nearest_centers, squared_distance};
+use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
-use super::points::{Space, nearest, square};
-use super::seeds::{Draw, centres, move_to_means};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Report};
-use crate::algorithms::scaling::numeric_slots;
-use crate::kernels::{Design, Level};
-use crate::model::{Fitted, Model};
-use crate::philox::Stream;
-use crate::shard::{EncodedShard, Schema, Segment};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
+use crate::algorithms::scaling::numeric_feature_mask;
+use crate::kernels::{DesignMatrix, SimdLevel};
+use crate::model::{FitResult, Model};
+use crate::philox::RandomStream;
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// The number of sampling rounds after the first. Each samples `OVERSAMPLING` candidates per cluster.
-const ROUNDS: usize = 3;
+const SAMPLING_ROUNDS: usize = 3;
 const OVERSAMPLING: usize = 2;
 /// The number of iterations after which only the best start continues.
-const TOGETHER: u32 = 3;
+const SHARED_ITERATIONS: u32 = 3;
 /// The maximum total number of coordinates of all centers.
-const MOST: usize = 1 << 24;
+const MAX_CENTER_VALUES: usize = 1 << 24;
 /// The maximum total number of candidate coordinates for which the rows nearest to each candidate are summed.
-const MOST_SUMS: usize = 1 << 20;
+const MAX_CANDIDATE_SUMS: usize = 1 << 20;
 
 /// The k-means learner.
 #[derive(Debug, Clone)]
@@ -40,17 +40,17 @@ pub struct KMeans {
     /// variance.
     pub tolerance: f64,
     /// The initial centers, concatenated. If absent, they are chosen with k-means||.
-    pub first: Option<Vec<f64>>,
+    pub initial_centers: Option<Vec<f64>>,
     /// The random seed.
     pub seed: u64,
     /// The SIMD instruction set.
-    pub level: Level,
+    pub level: SimdLevel,
     /// The schema of the shards.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Phase {
+enum KMeansPhase {
     /// Candidate centers are being sampled.
     Draw,
     /// The candidates are being weighted.
@@ -63,8 +63,8 @@ enum Phase {
 
 /// The coordinator's training state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct State {
-    phase: Phase,
+pub struct KMeansState {
+    phase: KMeansPhase,
     /// The concatenated candidates of each sampling round.
     drawn: Vec<Vec<f64>>,
     /// The sum of the row weights.
@@ -73,14 +73,14 @@ pub struct State {
     variance: f64,
     /// The mean of the rows, which is subtracted before distances are computed; 0 for non-numeric features.
     origin: Vec<f64>,
-    starts: Vec<Start>,
+    starts: Vec<KMeansRun>,
     iterations: u32,
     converged: bool,
 }
 
 /// The state of one initialization.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Start {
+struct KMeansRun {
     centres: Vec<f64>,
     /// The weighted sum of squared distances before the last update.
     sse: f64,
@@ -90,7 +90,7 @@ struct Start {
 
 /// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Message {
+pub enum KMeansStepInput {
     /// Samples candidates for the given round.
     Draw(u32),
     /// Computes the total weight of the rows nearest to each candidate.
@@ -101,22 +101,22 @@ pub enum Message {
 
 /// The partial result of one step.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Partial {
+pub enum KMeansPartial {
     /// The sampled candidates and, in the first round, the dataset statistics.
-    Draw(Box<Drawn>),
+    Draw(Box<CandidateSample>),
     /// For each candidate, the total weight of its rows and their weighted sum. The sums are omitted if they would be
     /// too large.
     Weigh(Vec<f64>, Vec<f64>),
     /// The cluster sums of each start.
-    Assign(Vec<Assigned>),
+    Assign(Vec<ClusterAssignment>),
     /// The shard does not match the schema.
     Fault(String),
 }
 
 /// The result of a sampling round.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Drawn {
-    draw: Draw,
+pub struct CandidateSample {
+    draw: WeightedReservoir,
     rows: u64,
     weight: f64,
     sums: Vec<f64>,
@@ -127,26 +127,28 @@ pub struct Drawn {
     bad_weights: u64,
 }
 
-impl Merge for Partial {
+impl MergeablePartial for KMeansPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Draw(left), Partial::Draw(right)) => {
+            (KMeansPartial::Fault(_), _) => {}
+            (_, KMeansPartial::Fault(fault)) => *self = KMeansPartial::Fault(fault),
+            (KMeansPartial::Draw(left), KMeansPartial::Draw(right)) => {
                 left.draw.merge(right.draw);
                 left.rows += right.rows;
                 left.weight += right.weight;
-                add(&mut left.sums, &right.sums);
+                add_elementwise(&mut left.sums, &right.sums);
                 left.squares += right.squares;
                 left.bad.iter_mut().zip(right.bad).for_each(|(l, r)| *l += r);
                 left.bad_weights += right.bad_weights;
             }
-            (Partial::Weigh(weights, sums), Partial::Weigh(more, more_sums)) => {
-                add(weights, &more);
-                add(sums, &more_sums);
+            (KMeansPartial::Weigh(weights, sums), KMeansPartial::Weigh(more, more_sums)) => {
+                add_elementwise(weights, &more);
+                add_elementwise(sums, &more_sums);
             }
-            (Partial::Assign(left), Partial::Assign(right)) => left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r)),
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            (KMeansPartial::Assign(left), KMeansPartial::Assign(right)) => {
+                left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r))
+            }
+            _ => *self = KMeansPartial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -154,12 +156,12 @@ impl Merge for Partial {
 /// The state of a shard between steps. During initialization, it holds the nearest candidate of each training row.
 /// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
-pub struct Local {
+pub struct KMeansShardState {
     rounds: usize,
     points: u32,
     nearest: Vec<(u32, f64)>,
-    known: Vec<Known>,
-    assigned: Vec<Assigned>,
+    caches: Vec<AssignmentCache>,
+    assigned: Vec<ClusterAssignment>,
 }
 
 impl KMeans {
@@ -168,18 +170,21 @@ impl KMeans {
     /// # Errors
     /// Returns an error if the encoded features have no dimensions, or too many for this number of clusters.
     pub fn check(&self) -> Result<(), LearnError> {
-        let (width, most) = (self.schema.width(), MOST / self.k);
-        if self.schema.features.is_empty() || (1..=most).contains(&width) {
+        let (width, max_width) = (self.schema.width(), MAX_CENTER_VALUES / self.k);
+        if self.schema.features.is_empty() || (1..=max_width).contains(&width) {
             return Ok(());
         }
-        let message = format!("{} clusters are too many for features with {width} dimensions; this `k` allows at most {most} dimensions", self.k);
+        let message = format!(
+            "{} clusters are too many for features with {width} dimensions; this `k` allows at most {max_width} dimensions",
+            self.k
+        );
         Err(LearnError::param("k", message).hint("reduce the output size of the `hash` or `one_hot` steps, or decrease `k`"))
     }
 
     /// Returns the training rows of a shard and their weights.
-    fn rows<'a>(&self, shard: &'a EncodedShard) -> Result<(Design<'a>, Option<&'a [f64]>), LearnError> {
-        let rows = shard.range(Segment::Train);
-        let design = Design::new(&self.schema, shard, rows.clone())?;
+    fn training_rows<'a>(&self, shard: &'a EncodedShard) -> Result<(DesignMatrix<'a>, Option<&'a [f64]>), LearnError> {
+        let rows = shard.range(DataSplit::Train);
+        let design = DesignMatrix::new(&self.schema, shard, rows.clone())?;
         if design.width == 0 {
             return Err(LearnError::Data("there are no features to cluster the rows by".into()));
         }
@@ -189,14 +194,14 @@ impl KMeans {
 
     /// Samples candidates with a probability proportional to their weighted squared distance from the earlier
     /// candidates. The first round also computes the dataset statistics.
-    fn drawn(&self, round: u32, shard: &EncodedShard, local: &Local) -> Result<Partial, LearnError> {
-        let (design, weight) = self.rows(shard)?;
-        let space = Space::of(&self.schema);
-        let stream = Stream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
-        let most = if round == 0 { 1 } else { OVERSAMPLING * self.k };
+    fn sample_candidates(&self, round: u32, shard: &EncodedShard, local: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
+        let (design, weight) = self.training_rows(shard)?;
+        let space = FeatureSpace::from_schema(&self.schema);
+        let stream = RandomStream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
+        let sample_size = if round == 0 { 1 } else { OVERSAMPLING * self.k };
         let width = space.width();
-        let mut out = Drawn {
-            draw: Draw::new(most),
+        let mut out = CandidateSample {
+            draw: WeightedReservoir::new(sample_size),
             rows: design.rows as u64,
             weight: 0.0,
             sums: vec![0.0; width],
@@ -205,12 +210,12 @@ impl KMeans {
             bad_weights: 0,
         };
         let origin = vec![0.0; width];
-        space.each_block(self.level, &design, (&[], &origin), |at, rows, block, _| {
+        space.for_each_block(self.level, &design, (&[], &origin), |at, rows, block, _| {
             for lane in 0..rows {
                 let row = at + lane;
                 let weight = weight.map_or(1.0, |weight| weight[row]);
-                let far = if round == 0 { 1.0 } else { local.nearest[row].1 };
-                out.draw.offer(weight * far, stream.uniform(row as u128), || block.point(&origin, lane));
+                let squared_distance = if round == 0 { 1.0 } else { local.nearest[row].1 };
+                out.draw.offer(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
                 if round > 0 {
                     continue;
                 }
@@ -223,49 +228,54 @@ impl KMeans {
                 });
             }
         });
-        Ok(Partial::Draw(Box::new(out)))
+        Ok(KMeansPartial::Draw(Box::new(out)))
     }
 
-    fn weigh(&self, shard: &EncodedShard, local: &Local) -> Result<Partial, LearnError> {
-        let (design, weight) = self.rows(shard)?;
+    fn weigh_candidates(&self, shard: &EncodedShard, local: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
+        let (design, weight) = self.training_rows(shard)?;
         let (points, width, weight) =
             (local.points as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
         let (mut weights, mut sums) = (vec![0.0; points], Vec::new());
-        local.nearest.iter().enumerate().for_each(|(row, (place, _))| weights[*place as usize] += weight(row));
-        if points * width <= MOST_SUMS {
+        local.nearest.iter().enumerate().for_each(|(row, (candidate, _))| weights[*candidate as usize] += weight(row));
+        if points * width <= MAX_CANDIDATE_SUMS {
             sums.resize(points * width, 0.0);
-            Space::of(&self.schema).each_block(self.level, &design, (&[], &vec![0.0; width]), |at, rows, block, _| {
-                for (lane, (place, _)) in local.nearest[at..at + rows].iter().enumerate() {
-                    let (sums, weight) = (&mut sums[*place as usize * width..][..width], weight(at + lane));
-                    block.for_each_coordinate(lane, |slot, value| sums[slot] += weight * value);
-                }
-            });
+            FeatureSpace::from_schema(&self.schema).for_each_block(
+                self.level,
+                &design,
+                (&[], &vec![0.0; width]),
+                |at, rows, block, _| {
+                    for (lane, (candidate, _)) in local.nearest[at..at + rows].iter().enumerate() {
+                        let (sums, weight) = (&mut sums[*candidate as usize * width..][..width], weight(at + lane));
+                        block.for_each_coordinate(lane, |slot, value| sums[slot] += weight * value);
+                    }
+                },
+            );
         }
-        Ok(Partial::Weigh(weights, sums))
+        Ok(KMeansPartial::Weigh(weights, sums))
     }
 
     /// Runs the assignment step on a shard for each start, and stores the results in `local`.
-    fn assign(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, local: &mut Local) {
+    fn assign_shard(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, local: &mut KMeansShardState) {
         (local.rounds, local.points, local.nearest) = Default::default();
         // An invalid shard is reported later, by `partial`.
-        let Ok((design, weight)) = self.rows(shard) else { return };
-        let space = Space::of(&self.schema);
-        local.known.resize_with(starts.len(), Known::default);
-        let each = starts.iter().zip(&mut local.known);
+        let Ok((design, weight)) = self.training_rows(shard) else { return };
+        let space = FeatureSpace::from_schema(&self.schema);
+        local.caches.resize_with(starts.len(), AssignmentCache::default);
+        let each = starts.iter().zip(&mut local.caches);
         local.assigned =
-            each.map(|(centres, known)| assign(self.level, (&space, &design, weight), (centres, origin), known)).collect();
+            each.map(|(centres, known)| assign_rows(self.level, (&space, &design, weight), (centres, origin), known)).collect();
     }
 
     /// Validates the dataset statistics of the first round, and stores them in the state.
-    fn begin(&self, state: &mut State, drawn: &Drawn) -> Result<(), LearnError> {
+    fn initialize(&self, state: &mut KMeansState, drawn: &CandidateSample) -> Result<(), LearnError> {
         let data = |message: String| Err(LearnError::Data(message));
         let mut slots = drawn.bad.iter();
         for feature in &self.schema.features {
             let bad = slots.by_ref().take(feature.kind.width()).max().copied().unwrap_or_default();
             if bad > 0 {
-                let (name, of) = (&feature.name, drawn.rows);
+                let (name, rows) = (&feature.name, drawn.rows);
                 return data(format!(
-                    "feature `{name}` has {bad} missing or infinite values in {of} training rows: add an impute step"
+                    "feature `{name}` has {bad} missing or infinite values in {rows} training rows: add an impute step"
                 ));
             }
         }
@@ -283,14 +293,14 @@ impl KMeans {
         }
         let means: f64 = drawn.sums.iter().map(|sum| (sum / drawn.weight) * (sum / drawn.weight)).sum();
         state.weight = drawn.weight;
-        let is_number = numeric_slots(&self.schema);
+        let is_number = numeric_feature_mask(&self.schema);
         state.origin = drawn.sums.iter().zip(is_number).map(|(sum, is)| if is { sum / drawn.weight } else { 0.0 }).collect();
         state.variance = (drawn.squares / drawn.weight - means).max(0.0) / drawn.sums.len() as f64;
         Ok(())
     }
 
     /// Moves the centers of a start to the means of their rows, and returns the sum of the squared shifts.
-    fn follow(&self, start: &mut Start, assigned: Assigned) -> f64 {
+    fn update_centers(&self, start: &mut KMeansRun, assigned: ClusterAssignment) -> f64 {
         let (width, mut moved) = (start.centres.len() / self.k, 0.0);
         let mut far = assigned.far.into_iter().map(|(_, point)| point);
         let clusters = start.centres.chunks_exact_mut(width).zip(assigned.sums.chunks_exact(width)).zip(&assigned.weights);
@@ -300,7 +310,7 @@ impl KMeans {
                 // An empty cluster is reinitialized with one of the rows that are farthest from their centers.
                 false => far.next().unwrap_or_else(|| centre.to_vec()),
             };
-            moved += square(centre, &next);
+            moved += squared_distance(centre, &next);
             centre.copy_from_slice(&next);
         }
         (start.sse, start.sizes) = (assigned.sse, assigned.weights);
@@ -308,54 +318,69 @@ impl KMeans {
     }
 }
 
-impl Algorithm for KMeans {
-    type State = State;
-    type Message = Message;
-    type Chapter = Vec<f64>;
-    type Local = Local;
-    type Partial = Partial;
-    type Output = Fitted;
+impl DistributedAlgorithm for KMeans {
+    type State = KMeansState;
+    type StepInput = KMeansStepInput;
+    type BroadcastVariable = Vec<f64>;
+    type ShardState = KMeansShardState;
+    type Partial = KMeansPartial;
+    type Output = FitResult;
 
-    fn start(&self) -> Result<State, LearnError> {
+    fn start(&self) -> Result<KMeansState, LearnError> {
         let (drawn, origin, starts) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(State { phase: Phase::Draw, drawn, weight: 0.0, variance: 0.0, origin, starts, iterations: 0, converged: false })
+        Ok(KMeansState {
+            phase: KMeansPhase::Draw,
+            drawn,
+            weight: 0.0,
+            variance: 0.0,
+            origin,
+            starts,
+            iterations: 0,
+            converged: false,
+        })
     }
 
-    fn message(&self, state: &State) -> Message {
+    fn step_input(&self, state: &KMeansState) -> KMeansStepInput {
         match state.phase {
-            Phase::Draw => Message::Draw(state.drawn.len() as u32),
-            Phase::Weigh => Message::Weigh,
-            Phase::Move | Phase::Measure => {
-                Message::Assign(state.origin.clone(), state.starts.iter().map(|start| start.centres.clone()).collect())
+            KMeansPhase::Draw => KMeansStepInput::Draw(state.drawn.len() as u32),
+            KMeansPhase::Weigh => KMeansStepInput::Weigh,
+            KMeansPhase::Move | KMeansPhase::Measure => {
+                KMeansStepInput::Assign(state.origin.clone(), state.starts.iter().map(|start| start.centres.clone()).collect())
             }
         }
     }
 
-    fn chapter(&self, state: &State, index: usize) -> Option<Vec<f64>> {
+    fn broadcast_variable(&self, state: &KMeansState, index: usize) -> Option<Vec<f64>> {
         state.drawn.get(index).cloned()
     }
 
-    fn advance(&self, message: &Message, chapters: &[Vec<f64>], shard: &EncodedShard, local: &mut Local) {
-        if let Message::Assign(origin, starts) = message {
-            return self.assign(origin, starts, shard, local);
+    fn advance_shard_state(
+        &self,
+        message: &KMeansStepInput,
+        chapters: &[Vec<f64>],
+        shard: &EncodedShard,
+        local: &mut KMeansShardState,
+    ) {
+        if let KMeansStepInput::Assign(origin, starts) = message {
+            return self.assign_shard(origin, starts, shard, local);
         }
-        if !local.known.is_empty() || local.rounds > chapters.len() {
-            *local = Local::default();
+        if !local.caches.is_empty() || local.rounds > chapters.len() {
+            *local = KMeansShardState::default();
         }
-        let Ok((design, _)) = self.rows(shard) else { return };
+        let Ok((design, _)) = self.training_rows(shard) else { return };
         if design.rows == 0 {
             return;
         }
         local.nearest.resize(design.rows, (0, f64::INFINITY));
         for points in &chapters[local.rounds..] {
-            let (first, known) = (local.points, &mut local.nearest);
-            let space = Space::of(&self.schema);
-            let origin = space.origin(points);
-            space.each_block(self.level, &design, (points, &origin), |at, rows, _, squares| {
-                let (places, squares) = nearest(squares);
-                for (lane, known) in known[at..at + rows].iter_mut().enumerate() {
-                    if squares[lane] < known.1 {
-                        *known = (first + places[lane], squares[lane]);
+            let (first, nearest_candidates) = (local.points, &mut local.nearest);
+            let space = FeatureSpace::from_schema(&self.schema);
+            let origin = space.mean_center(points);
+            space.for_each_block(self.level, &design, (points, &origin), |at, rows, _, squares| {
+                let (indices, squares) = nearest_centers(squares);
+                for (lane, nearest_candidates) in nearest_candidates[at..at + rows].iter_mut().enumerate() {
+                    if squares[lane] < nearest_candidates.1 {
+                        *nearest_candidates = (first + indices[lane], squares[lane]);
                     }
                 }
             });
@@ -364,88 +389,97 @@ impl Algorithm for KMeans {
         }
     }
 
-    fn local_bytes(&self, local: &Local) -> usize {
-        size_of_val(local.nearest.as_slice()) + local.known.iter().map(Known::bytes).sum::<usize>()
+    fn shard_state_bytes(&self, local: &KMeansShardState) -> usize {
+        size_of_val(local.nearest.as_slice()) + local.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
     }
 
-    fn partial(&self, message: &Message, _: &[Vec<f64>], shard: &EncodedShard, local: &Local) -> Option<Partial> {
-        if shard.range(Segment::Train).is_empty() {
+    fn partial(
+        &self,
+        message: &KMeansStepInput,
+        _: &[Vec<f64>],
+        shard: &EncodedShard,
+        local: &KMeansShardState,
+    ) -> Option<KMeansPartial> {
+        if shard.range(DataSplit::Train).is_empty() {
             return None;
         }
-        let answer = match message {
-            Message::Draw(round) => self.drawn(*round, shard, local),
-            Message::Weigh => self.weigh(shard, local),
-            Message::Assign(..) => self.rows(shard).map(|_| Partial::Assign(local.assigned.clone())),
+        let result = match message {
+            KMeansStepInput::Draw(round) => self.sample_candidates(*round, shard, local),
+            KMeansStepInput::Weigh => self.weigh_candidates(shard, local),
+            KMeansStepInput::Assign(..) => self.training_rows(shard).map(|_| KMeansPartial::Assign(local.assigned.clone())),
         };
-        Some(answer.unwrap_or_else(|e| Partial::Fault(e.to_string())))
+        Some(result.unwrap_or_else(|e| KMeansPartial::Fault(e.to_string())))
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut KMeansState, total: Option<KMeansPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (state.phase, total) {
             (_, None) => return Err(LearnError::Data("there are no training rows".into())),
-            (_, Some(Partial::Fault(fault))) => return Err(LearnError::Data(fault)),
-            (Phase::Draw, Some(Partial::Draw(drawn))) => {
+            (_, Some(KMeansPartial::Fault(fault))) => return Err(LearnError::Data(fault)),
+            (KMeansPhase::Draw, Some(KMeansPartial::Draw(drawn))) => {
                 if state.drawn.is_empty() {
-                    self.begin(state, &drawn)?;
+                    self.initialize(state, &drawn)?;
                 }
-                if let Some(centres) = self.first.clone() {
-                    state.starts = vec![Start { centres, sse: 0.0, sizes: Vec::new() }];
-                    state.phase = Phase::Move;
-                    return Ok(Progress::Continue);
+                if let Some(centres) = self.initial_centers.clone() {
+                    state.starts = vec![KMeansRun { centres, sse: 0.0, sizes: Vec::new() }];
+                    state.phase = KMeansPhase::Move;
+                    return Ok(AlgorithmProgress::Continue);
                 }
                 state.drawn.push(drawn.draw.into_points());
-                if state.drawn.len() > ROUNDS {
-                    state.phase = Phase::Weigh;
+                if state.drawn.len() > SAMPLING_ROUNDS {
+                    state.phase = KMeansPhase::Weigh;
                 }
             }
-            (Phase::Weigh, Some(Partial::Weigh(weights, sums))) => {
+            (KMeansPhase::Weigh, Some(KMeansPartial::Weigh(weights, sums))) => {
                 // A sampled row is noisy and biased toward outliers, so the mean of the rows nearest to it represents
                 // them better.
                 let (mut points, width) = (state.drawn.concat(), self.schema.width());
                 move_to_means(&mut points, &sums, &weights, width);
-                let found = centres(&points, &weights, width, self.k, self.starts, self.seed);
-                let found = found.ok_or_else(|| {
-                    let different = weights.iter().filter(|weight| **weight > 0.0).count();
+                let initial = choose_initial_centers(&points, &weights, width, self.k, self.starts, self.seed);
+                let initial = initial.ok_or_else(|| {
+                    let distinct = weights.iter().filter(|weight| **weight > 0.0).count();
                     LearnError::param(
                         "k",
-                        format!("the training rows have only {different} distinct points, fewer than the {} clusters requested", self.k),
+                        format!(
+                            "the training rows have only {distinct} distinct points, fewer than the {} clusters requested",
+                            self.k
+                        ),
                     )
                 })?;
-                let start = |centres: Vec<f64>| Start { centres, sse: 0.0, sizes: Vec::new() };
-                state.starts = found.into_iter().map(start).collect();
-                state.phase = Phase::Move;
+                let start = |centres: Vec<f64>| KMeansRun { centres, sse: 0.0, sizes: Vec::new() };
+                state.starts = initial.into_iter().map(start).collect();
+                state.phase = KMeansPhase::Move;
             }
-            (Phase::Move, Some(Partial::Assign(assigned))) => {
+            (KMeansPhase::Move, Some(KMeansPartial::Assign(assigned))) => {
                 let starts = state.starts.iter_mut().zip(assigned);
-                let moved = starts.map(|(start, assigned)| self.follow(start, assigned)).fold(0.0, f64::max);
+                let moved = starts.map(|(start, assigned)| self.update_centers(start, assigned)).fold(0.0, f64::max);
                 state.iterations += 1;
-                if state.iterations == TOGETHER {
+                if state.iterations == SHARED_ITERATIONS {
                     state.starts.sort_by(|a, b| a.sse.total_cmp(&b.sse));
                     state.starts.truncate(1);
                 }
                 state.converged = moved <= self.tolerance * state.variance;
                 if state.converged || state.iterations >= self.max_iterations {
-                    state.phase = Phase::Measure;
+                    state.phase = KMeansPhase::Measure;
                 }
             }
-            (Phase::Measure, Some(Partial::Assign(assigned))) => {
+            (KMeansPhase::Measure, Some(KMeansPartial::Assign(assigned))) => {
                 for (start, assigned) in state.starts.iter_mut().zip(assigned) {
                     (start.sse, start.sizes) = (assigned.sse, assigned.weights);
                 }
                 state.starts.sort_by(|a, b| a.sse.total_cmp(&b.sse));
-                return Ok(Progress::Done);
+                return Ok(AlgorithmProgress::Done);
             }
             _ => return Err(LearnError::Data("partial result does not match the current step".into())),
         }
-        Ok(Progress::Continue)
+        Ok(AlgorithmProgress::Continue)
     }
 
-    fn report(&self, state: &State) -> Vec<Report> {
+    fn report(&self, state: &KMeansState) -> Vec<ProgressMetric> {
         let best = state.starts.iter().filter(|start| !start.sizes.is_empty()).map(|start| start.sse).min_by(f64::total_cmp);
-        best.map(|sse| Report { name: "loss".into(), value: sse / state.weight }).into_iter().collect()
+        best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.weight }).into_iter().collect()
     }
 
-    fn finish(&self, mut state: State) -> Result<Fitted, LearnError> {
+    fn finish(&self, mut state: KMeansState) -> Result<FitResult, LearnError> {
         if state.starts.is_empty() {
             return Err(LearnError::Data("training has not started".into()));
         }
@@ -465,7 +499,7 @@ impl Algorithm for KMeans {
             warnings.push(format!("k-means did not converge after {} iterations; increase `max_iterations`", state.iterations));
         }
         let centres = clusters.into_iter().map(|(_, centre)| centre.to_vec()).collect();
-        Ok(Fitted {
+        Ok(FitResult {
             expected: Vec::new(),
             model: Model::Clusters(ClusterModel { centres }),
             iterations: state.iterations,

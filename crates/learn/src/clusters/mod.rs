@@ -1,8 +1,8 @@
 //! K-means clustering: distributed training, center initialization, and the fitted model.
 
 mod assign;
+pub(crate) mod distances;
+mod initialization;
 pub mod kmeans;
 pub mod model;
-pub(crate) mod points;
-mod seeds;
 mod sparse;

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::points::{Space, nearest};
+use super::distances::{FeatureSpace, nearest_centers};
 use crate::algorithm::LearnError;
-use crate::kernels::{Design, Level};
-use crate::model::{Kind, Score, Task, affine};
-use crate::shard::{EncodedShard, Schema};
+use crate::kernels::{DesignMatrix, SimdLevel};
+use crate::model::{ModelKind, ModelScorer, PredictionTask, feature_shifts_and_scales};
+use crate::shard::{EncodedSchema, EncodedShard};
 
 /// Cluster centers, on the scale of the schema.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -18,21 +18,22 @@ pub struct ClusterModel {
     pub centres: Vec<Vec<f64>>,
 }
 
-struct Opened {
-    level: Level,
-    schema: Schema,
-    space: Space,
-    centres: Vec<f64>,
+struct ClusterScorer {
+    level: SimdLevel,
+    schema: EncodedSchema,
+    space: FeatureSpace,
+    centers: Vec<f64>,
     origin: Vec<f64>,
 }
 
-impl Score for Opened {
+impl ModelScorer for ClusterScorer {
     /// Returns the cluster index and the squared distance to its center. Both are NaN for a row with a missing value.
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-        let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
+        let design = DesignMatrix::new(&self.schema, shard, rows.clone())
+            .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let mut out = Vec::with_capacity(2 * rows.len());
-        self.space.each_block(self.level, &design, (&self.centres, &self.origin), |_, rows, _, squares| {
-            let (clusters, squares) = nearest(squares);
+        self.space.for_each_block(self.level, &design, (&self.centers, &self.origin), |_, rows, _, squares| {
+            let (clusters, squares) = nearest_centers(squares);
             for (cluster, square) in clusters.iter().zip(squares).take(rows) {
                 out.extend(if square.is_finite() { [f64::from(*cluster), square] } else { [f64::NAN; 2] });
             }
@@ -45,12 +46,12 @@ impl Score for Opened {
     }
 }
 
-impl Kind for ClusterModel {
-    fn task(&self) -> Task {
-        Task::Cluster
+impl ModelKind for ClusterModel {
+    fn task(&self) -> PredictionTask {
+        PredictionTask::Cluster
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         let width = schema.width();
         if !self.centres.is_empty() && width > 0 && self.centres.iter().all(|centre| centre.len() == width) {
             return Ok(());
@@ -58,17 +59,17 @@ impl Kind for ClusterModel {
         Err(LearnError::Data(format!("the model's cluster centers do not have the {width} dimensions of its schema")))
     }
 
-    fn centres(&self, schema: &Schema) -> Option<Vec<BTreeMap<String, f64>>> {
-        let ((shift, scale), names) = (affine(schema), schema.slot_names());
+    fn cluster_centers(&self, schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
+        let ((shift, scale), names) = (feature_shifts_and_scales(schema), schema.expanded_names());
         // A scale of 0 means that the column was constant in the training rows.
         let raw = |j: usize, t: f64| if scale[j] == 0.0 { shift[j] } else { t / scale[j] + shift[j] };
         let named = |centre: &Vec<f64>| names.iter().enumerate().map(|(j, name)| (name.clone(), raw(j, centre[j]))).collect();
         Some(self.centres.iter().map(named).collect())
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
-        let schema = Schema { features: schema.features.clone(), classes: Vec::new() };
-        let (space, centres) = (Space::of(&schema), self.centres.concat());
-        Box::new(Opened { level, origin: space.origin(&centres), space, schema, centres })
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
+        let (space, centres) = (FeatureSpace::from_schema(&schema), self.centres.concat());
+        Box::new(ClusterScorer { level, origin: space.mean_center(&centres), space, schema, centers: centres })
     }
 }

@@ -4,16 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::scores::{Cell, Scores};
+use super::scores::{ProbabilityBin, ScoreDistribution};
 use crate::algorithm::LearnError;
-use crate::linalg::Symmetric;
+use crate::linalg::SymmetricMatrix;
 use crate::math::{ln, log1pexp, sigmoid};
-use crate::optimizer::{Newton, Status, Stop};
+use crate::optimizer::{NewtonOptimizer, OptimizerStatus, StoppingCriteria};
 
 /// The method used to fit a calibration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Method {
+pub enum CalibrationMethod {
     /// Isotonic regression, which fits any non-decreasing function (Zadrozny and Elkan 2002).
     Isotonic,
     /// Platt scaling, which fits a logistic function of the log odds (Platt 1999).
@@ -23,7 +23,7 @@ pub enum Method {
 /// A fitted mapping from raw to calibrated probabilities.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Calibration {
+pub enum ProbabilityCalibration {
     /// Linear interpolation between ascending (raw, calibrated) knots. The function is constant outside their range.
     Isotonic(Vec<(f64, f64)>),
     /// The calibrated log odds are `intercept + slope * log_odds`.
@@ -41,16 +41,16 @@ fn log_odds(probability: f64) -> f64 {
     ln(p / (1.0 - p))
 }
 
-impl Calibration {
+impl ProbabilityCalibration {
     /// Fits a calibration on the scores of the validation rows.
     ///
     /// # Errors
     /// Returns an error if the rows do not contain both classes.
-    pub fn fit(method: Method, scores: &Scores) -> Result<Self, LearnError> {
-        let classes = scores.classes()?;
+    pub fn fit(method: CalibrationMethod, scores: &ScoreDistribution) -> Result<Self, LearnError> {
+        let classes = scores.class_weights()?;
         Ok(match method {
-            Method::Isotonic => isotonic(scores),
-            Method::Platt => platt(scores, classes),
+            CalibrationMethod::Isotonic => fit_isotonic(scores),
+            CalibrationMethod::Platt => fit_platt(scores, classes),
         })
     }
 
@@ -68,48 +68,55 @@ impl Calibration {
     }
 
     /// Returns false for an isotonic calibration whose knots are empty or not sorted.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         !matches!(self, Self::Isotonic(knots) if knots.is_empty() || !knots.is_sorted())
     }
 }
 
 /// Fits an isotonic regression with the pool-adjacent-violators algorithm (Ayer et al. 1955).
-fn isotonic(scores: &Scores) -> Calibration {
-    let share = |cell: &Cell| cell.positive / (cell.positive + cell.negative);
-    let mut pools: Vec<Cell> = Vec::new();
-    for cell in scores.cells().filter(|cell| cell.positive + cell.negative > 0.0) {
+fn fit_isotonic(scores: &ScoreDistribution) -> ProbabilityCalibration {
+    let positive_rate = |cell: &ProbabilityBin| cell.positive / (cell.positive + cell.negative);
+    let mut pools: Vec<ProbabilityBin> = Vec::new();
+    for cell in scores.bins().filter(|cell| cell.positive + cell.negative > 0.0) {
         let mut pool = cell.clone();
-        while let Some(before) = pools.pop_if(|before| share(before) >= share(&pool)) {
+        while let Some(before) = pools.pop_if(|before| positive_rate(before) >= positive_rate(&pool)) {
             pool += before;
         }
         pools.push(pool);
     }
     let mut knots: Vec<(f64, f64)> =
-        pools.iter().flat_map(|pool| [(pool.least, share(pool)), (pool.most, share(pool))]).collect();
+        pools.iter().flat_map(|pool| [(pool.least, positive_rate(pool)), (pool.most, positive_rate(pool))]).collect();
     knots.dedup();
-    Calibration::Isotonic(knots)
+    ProbabilityCalibration::Isotonic(knots)
 }
 
 /// Fits Platt scaling by logistic regression. The targets are smoothed away from 0 and 1, so that an optimum exists
 /// even if the classes are separable.
-fn platt(scores: &Scores, (positive, negative): (f64, f64)) -> Calibration {
+fn fit_platt(scores: &ScoreDistribution, (positive, negative): (f64, f64)) -> ProbabilityCalibration {
     let (high, low, all) = ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
     let start = vec![ln((positive + 1.0) / (negative + 1.0)), 0.0];
-    let mut newton = Newton::new(start, vec![0.0; 2], vec![0.0; 2], false, Stop { max_iterations: 100, tolerance: 1e-12 });
+    let mut newton = NewtonOptimizer::new(
+        start,
+        vec![0.0; 2],
+        vec![0.0; 2],
+        false,
+        StoppingCriteria { max_iterations: 100, tolerance: 1e-12 },
+    );
     loop {
         let (mut loss, mut gradient, mut hessian) = (0.0, [0.0; 2], [0.0; 3]);
-        for cell in scores.cells() {
+        for cell in scores.bins() {
             let x = log_odds(cell.least.midpoint(cell.most));
             let (weight, hits) = ((cell.positive + cell.negative) / all, (cell.positive * high + cell.negative * low) / all);
             let margin = newton.ask()[0] + newton.ask()[1] * x;
             let p = sigmoid(margin);
-            let (residual, bend) = (weight * p - hits, weight * p * (1.0 - p));
+            let (residual, second_derivative) = (weight * p - hits, weight * p * (1.0 - p));
             loss += weight * log1pexp(margin) - hits * margin;
             gradient = [gradient[0] + residual, gradient[1] + residual * x];
-            hessian = [hessian[0] + bend, hessian[1] + bend * x, hessian[2] + bend * x * x];
+            hessian =
+                [hessian[0] + second_derivative, hessian[1] + second_derivative * x, hessian[2] + second_derivative * x * x];
         }
-        if newton.tell(loss, &gradient, Some(Symmetric::new(2, hessian.to_vec()))) != Status::Continue {
-            return Calibration::Platt { intercept: newton.point()[0], slope: newton.point()[1] };
+        if newton.tell(loss, &gradient, Some(SymmetricMatrix::new(2, hessian.to_vec()))) != OptimizerStatus::Continue {
+            return ProbabilityCalibration::Platt { intercept: newton.point()[0], slope: newton.point()[1] };
         }
     }
 }

@@ -12,15 +12,15 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use self::calibration::Calibration;
+use self::calibration::ProbabilityCalibration;
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
-use crate::model::{Kind, Model, Score, Task};
-use crate::shard::{EncodedShard, Schema};
-use crate::trees::importance::Importance;
+use crate::kernels::SimdLevel;
+use crate::model::{Model, ModelKind, ModelScorer, PredictionTask};
+use crate::shard::{EncodedSchema, EncodedShard};
+use crate::trees::importance::FeatureImportance;
 
 /// The decision threshold of a model that has no tuned threshold.
-pub const EVEN: f64 = 0.5;
+pub const DEFAULT_THRESHOLD: f64 = 0.5;
 
 /// A binary classifier with the calibration and decision threshold that were chosen after training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,24 +29,24 @@ pub struct DecidedModel {
     /// The underlying trained model.
     pub model: Box<Model>,
     /// The calibration that is applied to the model's probabilities, if any.
-    pub calibration: Option<Calibration>,
+    pub calibration: Option<ProbabilityCalibration>,
     /// A row is predicted positive if its calibrated probability is at least this value.
     pub threshold: f64,
 }
 
 /// Returns a copy of `model` with the given calibration and threshold, replacing any that it already has.
-pub fn decided(model: &Model, calibration: Option<Calibration>, threshold: f64) -> Model {
-    let model = model.bare().clone();
-    if calibration.is_none() && threshold == EVEN {
+pub fn with_calibration_and_threshold(model: &Model, calibration: Option<ProbabilityCalibration>, threshold: f64) -> Model {
+    let model = model.base_model().clone();
+    if calibration.is_none() && threshold == DEFAULT_THRESHOLD {
         return model;
     }
     Model::Decided(DecidedModel { model: Box::new(model), calibration, threshold })
 }
 
 /// A scorer that calibrates the probabilities of another scorer.
-struct Calibrated(Box<dyn Score>, Calibration);
+struct CalibratedScorer(Box<dyn ModelScorer>, ProbabilityCalibration);
 
-impl Score for Calibrated {
+impl ModelScorer for CalibratedScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         self.0.margins(shard, rows)
     }
@@ -57,31 +57,35 @@ impl Score for Calibrated {
     }
 }
 
-impl Kind for DecidedModel {
-    fn task(&self) -> Task {
-        Task::Binary
+impl ModelKind for DecidedModel {
+    fn task(&self) -> PredictionTask {
+        PredictionTask::Binary
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
-        if self.model.task() != Task::Binary || self.calibration.as_ref().is_some_and(|calibration| !calibration.is_whole()) {
-            return Err(LearnError::Data("the model is corrupt: its threshold or calibration is not valid for this model".into()));
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
+        if self.model.task() != PredictionTask::Binary
+            || self.calibration.as_ref().is_some_and(|calibration| !calibration.is_valid())
+        {
+            return Err(LearnError::Data(
+                "the model is corrupt: its threshold or calibration is not valid for this model".into(),
+            ));
         }
         self.model.check(schema)
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
-        let opened = self.model.kind().open(level, schema);
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let opened = self.model.kind().create_scorer(level, schema);
         match &self.calibration {
-            Some(calibration) => Box::new(Calibrated(opened, calibration.clone())),
+            Some(calibration) => Box::new(CalibratedScorer(opened, calibration.clone())),
             None => opened,
         }
     }
 
-    fn raw_coefficients(&self, schema: &Schema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
+    fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
         self.model.kind().raw_coefficients(schema)
     }
 
-    fn importances(&self, schema: &Schema) -> Option<BTreeMap<String, Importance>> {
+    fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
         self.model.kind().importances(schema)
     }
 }

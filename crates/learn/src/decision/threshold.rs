@@ -4,16 +4,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::scores::{Cell, Scores};
-use crate::algorithm::{LearnError, Merge as _};
-use crate::metrics::formula::{Formula, Total};
-use crate::metrics::{Decisions, Metric};
-use crate::task::Task;
+use super::scores::{ProbabilityBin, ScoreDistribution};
+use crate::algorithm::{LearnError, MergeablePartial as _};
+use crate::metrics::formula::{MetricFormula, TermTotal};
+use crate::metrics::{BinaryConfusion, MetricDefinition};
+use crate::task::PredictionTask;
 
 /// The criterion for choosing a decision threshold. If several thresholds are equally good, the highest wins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Threshold {
+pub enum ThresholdCriterion {
     /// Use this fixed threshold.
     At(f64),
     /// Maximize a built-in or custom metric.
@@ -35,7 +35,7 @@ pub enum Threshold {
 
 /// A chosen threshold, with its precision and recall on the rows that it was tuned on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Chosen {
+pub struct ChosenThreshold {
     /// The midpoint between the lowest probability that is predicted positive and the highest that is predicted
     /// negative.
     pub threshold: f64,
@@ -45,14 +45,14 @@ pub struct Chosen {
     pub recall: Option<f64>,
 }
 
-impl Threshold {
+impl ThresholdCriterion {
     /// Returns the name of the metric to optimize, if the criterion has one.
     pub fn metric(&self) -> Option<&String> {
         if let Self::Maximize(name) | Self::Minimize(name) = self { Some(name) } else { None }
     }
 
     /// Describes the criterion for display to users.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::At(_) => "as specified in the job".to_owned(),
             Self::Maximize(name) => format!("the highest {name}"),
@@ -70,17 +70,17 @@ impl Threshold {
     ///
     /// # Errors
     /// Returns an error if the rows do not contain both classes, or if no threshold satisfies the criterion.
-    pub fn choose(&self, scores: &Scores, own: Option<&Formula>) -> Result<Chosen, LearnError> {
+    pub fn choose(&self, scores: &ScoreDistribution, custom: Option<&MetricFormula>) -> Result<ChosenThreshold, LearnError> {
         if let Self::At(threshold) = self {
-            return Ok(Chosen { threshold: *threshold, precision: None, recall: None });
+            return Ok(ChosenThreshold { threshold: *threshold, precision: None, recall: None });
         }
-        let known = self.metric().and_then(|name| Metric::parse(Task::Binary, name).ok()?.of_decisions());
-        let (mut best, mut most_precise): (Option<(f64, Chosen)>, f64) = (None, 0.0);
-        each_threshold(scores, |threshold, decisions, totals| {
+        let built_in = self.metric().and_then(|name| MetricDefinition::parse(PredictionTask::Binary, name).ok()?.confusion_fn());
+        let (mut best, mut max_precision): (Option<(f64, ChosenThreshold)>, f64) = (None, 0.0);
+        for_each_threshold(scores, |threshold, decisions, totals| {
             let (precision, recall) = (decisions.precision().ok(), decisions.recall().ok());
-            let value = || own.map(|own| own.value(totals)).or_else(|| known.map(|of| of(decisions)))?.ok();
+            let value = || custom.map(|custom| custom.value(totals)).or_else(|| built_in.map(|of| of(decisions)))?.ok();
             // Higher is better. `None` means that this threshold is not eligible.
-            let worth = match self {
+            let objective = match self {
                 Self::At(_) => None,
                 Self::Maximize(_) => value(),
                 Self::Minimize(_) => value().map(|value| -value),
@@ -90,17 +90,20 @@ impl Threshold {
                     Some(false_negative * decisions.true_positive - false_positive * decisions.false_positive)
                 }
             };
-            most_precise = most_precise.max(precision.unwrap_or(0.0));
-            if let Some(worth) = worth.filter(|worth| best.as_ref().is_none_or(|(most, _)| worth > most)) {
-                best = Some((worth, Chosen { threshold, precision, recall }));
+            max_precision = max_precision.max(precision.unwrap_or(0.0));
+            if let Some(objective) = objective.filter(|objective| best.as_ref().is_none_or(|(most, _)| objective > most)) {
+                best = Some((objective, ChosenThreshold { threshold, precision, recall }));
             }
         })?;
         best.map(|(_, chosen)| chosen).ok_or_else(|| {
             LearnError::Data(match self {
                 Self::Precision(least) => {
-                    format!("no threshold reaches a precision of {least}: the highest is {most_precise:.4}; lower the required precision")
+                    format!(
+                        "no threshold reaches a precision of {least}: the highest is {max_precision:.4}; lower the \
+                         required precision"
+                    )
                 }
-                _ => format!("cannot find the threshold with {}: the metric is undefined at every threshold", self.words()),
+                _ => format!("cannot find the threshold with {}: the metric is undefined at every threshold", self.describe()),
             })
         })
     }
@@ -108,15 +111,18 @@ impl Threshold {
 
 /// Calls `visit` for every candidate threshold in descending order, with its confusion counts and the totals of the
 /// custom metric terms.
-fn each_threshold(scores: &Scores, mut with: impl FnMut(f64, &Decisions, &[Total])) -> Result<(), LearnError> {
-    scores.classes()?;
-    let cells: Vec<&Cell> = scores.cells().rev().collect();
+fn for_each_threshold(
+    scores: &ScoreDistribution,
+    mut visit: impl FnMut(f64, &BinaryConfusion, &[TermTotal]),
+) -> Result<(), LearnError> {
+    scores.class_weights()?;
+    let cells: Vec<&ProbabilityBin> = scores.bins().rev().collect();
     // Sum in the same order as the loop below, so that the final recall is exactly 1.
     let (positive, negative) = cells.iter().fold((0.0, 0.0), |(yes, no), cell| (yes + cell.positive, no + cell.negative));
-    let add = |totals: &mut [Total], cell: &Cell, side: usize| {
+    let add = |totals: &mut [TermTotal], cell: &ProbabilityBin, side: usize| {
         totals.iter_mut().zip(&cell.terms).for_each(|(all, own)| all.merge(own[side]))
     };
-    let mut above = vec![Total::default(); cells[0].terms.len()];
+    let mut above = vec![TermTotal::default(); cells[0].terms.len()];
     // `below[i]` holds the term totals of the `i` lowest bins, predicted negative.
     let mut below = vec![above.clone()];
     for (at, cell) in cells.iter().rev().enumerate() {
@@ -128,7 +134,11 @@ fn each_threshold(scores: &Scores, mut with: impl FnMut(f64, &Decisions, &[Total
         totals.iter_mut().zip(&above).for_each(|(all, more)| all.merge(*more));
         let threshold = cells.get(at).map_or(0.0, |next| lowest.midpoint(next.most).max(next.most.next_up()));
         let correct = true_positive + (negative - false_positive);
-        with(threshold, &Decisions { weight: positive + negative, positive, true_positive, false_positive, correct }, &totals);
+        visit(
+            threshold,
+            &BinaryConfusion { weight: positive + negative, positive, true_positive, false_positive, correct },
+            &totals,
+        );
         if let Some(cell) = cells.get(at) {
             (true_positive, false_positive, lowest) = (true_positive + cell.positive, false_positive + cell.negative, cell.least);
             add(&mut above, cell, 1);

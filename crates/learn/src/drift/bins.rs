@@ -4,42 +4,45 @@
 //! bin. The other values are pooled into up to ten bins with equal shares of their training rows. Categories that were
 //! not seen in training have one more bin.
 
-use super::{Cells, Grid, Reference};
+use super::{CellCounts, DriftReference, HistogramGrid};
 
 /// The largest number of pooled bins.
-const POOLS: u64 = 10;
+const MAX_POOLED_BINS: u64 = 10;
 /// A column with at most this many distinct numbers has a bin for each of them.
-const FEW_NUMBERS: usize = 20;
+const MAX_UNPOOLED_NUMBERS: usize = 20;
 /// A column with at most this many distinct strings has a bin for each of them.
-const FEW_STRINGS: usize = 50;
+const MAX_UNPOOLED_STRINGS: usize = 50;
 
 /// Returns the bins that are not empty. The reference must have at least one value.
-pub(super) fn bin_counts(reference: &Reference, new: &Cells) -> Vec<[u64; 2]> {
+pub(super) fn bin_counts(reference: &DriftReference, new: &CellCounts) -> Vec<[u64; 2]> {
     let spread = &reference.spread;
-    let cells: Vec<[u64; 2]> = spread.cells.rows.iter().zip(&new.rows).map(|(then, now)| [*then, *now]).collect();
-    let (total, is_complete) = (spread.cells.total(), spread.grid.beside(&spread.cells) == 0);
+    let cells: Vec<[u64; 2]> = spread.cells.rows.iter().zip(&new.rows).map(|(training, current)| [*training, *current]).collect();
+    let (total, is_complete) = (spread.cells.total(), spread.grid.count_unlisted(&spread.cells) == 0);
     // The training rows that correspond to the share of unseen categories in the new rows.
-    let observed = (u128::from(spread.grid.beside(new)) * u128::from(total)).div_ceil(u128::from(new.total().max(1))) as u64;
+    let observed =
+        (u128::from(spread.grid.count_unlisted(new)) * u128::from(total)).div_ceil(u128::from(new.total().max(1))) as u64;
     let mut bins = match &spread.grid {
-        Grid::Edges(edges) if is_complete && edges.len() <= FEW_NUMBERS => cells,
-        Grid::Texts(texts) if is_complete && texts.len() <= FEW_STRINGS => cells,
+        HistogramGrid::Edges(edges) if is_complete && edges.len() <= MAX_UNPOOLED_NUMBERS => cells,
+        HistogramGrid::Texts(texts) if is_complete && texts.len() <= MAX_UNPOOLED_STRINGS => cells,
         // Integer categories: every value between two known codes is unseen.
-        Grid::Edges(_) if reference.knows_all => {
+        HistogramGrid::Edges(_) if reference.knows_all => {
             let mut known: Vec<[u64; 2]> = cells.into_iter().skip(1).step_by(2).collect();
-            let unseen = [take_expected_unseen(&mut known, 0, observed), spread.grid.beside(new)];
-            let mut bins = pool(&known, total, |at| known[at][0] * POOLS >= total, true);
+            let unseen = [take_expected_unseen(&mut known, 0, observed), spread.grid.count_unlisted(new)];
+            let mut bins = pool_rare_cells(&known, total, |at| known[at][0] * MAX_POOLED_BINS >= total, true);
             bins.push(unseen);
             bins
         }
         // Odd cells hold one value each. Even cells are the gaps between them.
-        Grid::Edges(_) => pool(&cells, total, |at| at % 2 == 1 && cells[at][0] * POOLS >= total, true),
+        HistogramGrid::Edges(_) => {
+            pool_rare_cells(&cells, total, |at| at % 2 == 1 && cells[at][0] * MAX_POOLED_BINS >= total, true)
+        }
         // Rare strings are pooled in byte order. Pooling by frequency would put those that were rare in training by
         // chance into one bin, which would then grow in every new sample.
-        Grid::Texts(_) => {
+        HistogramGrid::Texts(_) => {
             let mut known = cells;
             let [unlisted, unseen] = known.pop().unwrap_or_default();
             let expected = unlisted + take_expected_unseen(&mut known, unlisted, observed);
-            let mut bins = pool(&known, total, |at| known[at][0] * 100 >= total, false);
+            let mut bins = pool_rare_cells(&known, total, |at| known[at][0] * 100 >= total, false);
             bins.push([expected, unseen]);
             bins
         }
@@ -78,18 +81,18 @@ fn take_expected_unseen(known: &mut [[u64; 2]], unlisted: u64, observed: u64) ->
 ///
 /// There is at most one quantile per percent of the `total` training rows. If the cells are `ordered`, no pool spans a
 /// frequent cell.
-fn pool(cells: &[[u64; 2]], total: u64, is_frequent: impl Fn(usize) -> bool, ordered: bool) -> Vec<[u64; 2]> {
+fn pool_rare_cells(cells: &[[u64; 2]], total: u64, is_frequent: impl Fn(usize) -> bool, ordered: bool) -> Vec<[u64; 2]> {
     let rare: u64 = cells.iter().enumerate().filter(|(at, _)| !is_frequent(*at)).map(|(_, cell)| cell[0]).sum();
-    let pools = (rare * 100 / total).clamp(1, POOLS);
+    let pools = (rare * 100 / total).clamp(1, MAX_POOLED_BINS);
     let (mut bins, mut open, mut below) = (Vec::new(), [0, 0], 0);
-    for (at, &[then, now]) in cells.iter().enumerate() {
+    for (at, &[training, current]) in cells.iter().enumerate() {
         let closes = if is_frequent(at) {
-            bins.push([then, now]);
+            bins.push([training, current]);
             ordered
         } else {
-            open = [open[0] + then, open[1] + now];
-            below += then;
-            below < rare && below * pools / rare > (below - then) * pools / rare
+            open = [open[0] + training, open[1] + current];
+            below += training;
+            below < rare && below * pools / rare > (below - training) * pools / rare
         };
         if closes {
             bins.push(std::mem::take(&mut open));
@@ -106,7 +109,7 @@ mod tests {
     #[test]
     fn rare_values_are_cut_at_their_own_quantiles() {
         let cells = [[960, 900], [10, 1], [10, 2], [5, 3], [5, 4], [10, 90]];
-        assert_eq!(pool(&cells, 1000, |at| at == 0, false), [[960, 900], [10, 1], [10, 2], [10, 7], [10, 90]]);
+        assert_eq!(pool_rare_cells(&cells, 1000, |at| at == 0, false), [[960, 900], [10, 1], [10, 2], [10, 7], [10, 90]]);
     }
 
     #[test]

@@ -4,29 +4,29 @@
 //! they are scored, and every drift metric is computed from the two sets of counts.
 
 mod bins;
-mod figures;
-mod spread;
+mod histogram;
+mod metrics;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use figures::{FIGURES, Figure, Pair, called};
-pub use spread::{Cells, Grid, Spread};
+pub use histogram::{CellCounts, ColumnDistribution, HistogramGrid};
+pub use metrics::{DRIFT_METRICS, DriftComparison, DriftMetric, find_drift_metric};
 
-use crate::algorithm::Merge;
+use crate::algorithm::MergeablePartial;
 use crate::statistics::profile::ColumnProfile;
 
 /// The maximum number of values of a slice column that are tracked. The first values in byte order are retained.
-pub const MOST_SLICES: usize = 256;
+pub const MAX_DRIFT_SLICES: usize = 256;
 
 /// The reference distribution of a column, taken from the training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Reference {
+pub struct DriftReference {
     /// The name of the prepared column or scoring output column.
     pub name: String,
     /// The histogram of the training values.
-    pub spread: Spread,
+    pub spread: ColumnDistribution,
     /// The number of training rows.
     pub rows: u64,
     /// The number of training rows without a finite value.
@@ -37,16 +37,17 @@ pub struct Reference {
     pub knows_all: bool,
 }
 
-impl Reference {
+impl DriftReference {
     /// Builds the reference from a column profile. `is_code` is true if the column's numbers are category codes.
-    pub fn of(column: &ColumnProfile, is_code: bool) -> Self {
-        let (spread, numbers) = (column.spread.clone().unwrap_or_else(|| Spread::of_summary(column)), column.numbers.as_ref());
+    pub fn from_profile(column: &ColumnProfile, is_code: bool) -> Self {
+        let (spread, numbers) =
+            (column.spread.clone().unwrap_or_else(|| ColumnDistribution::from_summary(column)), column.numbers.as_ref());
         Self {
             name: column.name.clone(),
             rows: column.rows,
             missing: column.missing + numbers.map_or(0, |numbers| numbers.infinite),
             deviation: numbers.and_then(|numbers| numbers.variance).map(f64::sqrt),
-            knows_all: (is_code || numbers.is_none()) && column.exact && spread.grid.beside(&spread.cells) == 0,
+            knows_all: (is_code || numbers.is_none()) && column.exact && spread.grid.count_unlisted(&spread.cells) == 0,
             spread,
         }
     }
@@ -54,41 +55,45 @@ impl Reference {
 
 /// The columns that are monitored for drift during scoring.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Watch {
+pub struct DriftSpec {
     /// The prepared columns that the model reads.
-    pub inputs: Vec<Reference>,
+    pub inputs: Vec<DriftReference>,
     /// The output columns of scoring.
-    pub outputs: Vec<Reference>,
+    pub outputs: Vec<DriftReference>,
     /// The prepared columns by whose values the predictions are aggregated.
     pub slices: Vec<String>,
 }
 
-impl Watch {
+impl DriftSpec {
     /// Returns the input columns followed by the output columns.
-    pub fn columns(&self) -> impl Iterator<Item = &Reference> {
+    pub fn columns(&self) -> impl Iterator<Item = &DriftReference> {
         self.inputs.iter().chain(&self.outputs)
     }
 
     /// Returns empty counts for these columns.
-    pub fn tally(&self) -> Tally {
-        Tally { rows: 0, columns: self.columns().map(|column| column.spread.grid.cells()).collect(), slices: BTreeMap::new() }
+    pub fn empty_counts(&self) -> DriftCounts {
+        DriftCounts {
+            rows: 0,
+            columns: self.columns().map(|column| column.spread.grid.empty_counts()).collect(),
+            slices: BTreeMap::new(),
+        }
     }
 }
 
 /// The histograms and per-slice totals of the scored rows.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct DriftCounts {
     /// The number of scored rows.
     pub rows: u64,
     /// The cell counts of each column, in the order of [`DriftSpec::columns`].
-    pub columns: Vec<Cells>,
+    pub columns: Vec<CellCounts>,
     /// The totals by column and value. A column with [`MAX_DRIFT_SLICES`] + 1 entries has too many distinct values.
-    pub slices: BTreeMap<String, BTreeMap<String, Slice>>,
+    pub slices: BTreeMap<String, BTreeMap<String, SlicePredictions>>,
 }
 
 /// Aggregated predictions of the rows that have the same value in a slice column.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Slice {
+pub struct SlicePredictions {
     /// The number of rows with a prediction.
     pub rows: u64,
     /// The number of rows predicted positive (binary classification only).
@@ -97,28 +102,28 @@ pub struct Slice {
     pub sum: f64,
 }
 
-impl Tally {
+impl DriftCounts {
     /// Adds `more` to the slice in which `column` equals `value`.
-    pub fn add(&mut self, column: &str, value: String, more: Slice) {
+    pub fn add_to_slice(&mut self, column: &str, value: String, more: SlicePredictions) {
         let slices = self.slices.entry(column.to_owned()).or_default();
         let slice = slices.entry(value).or_default();
-        *slice = Slice {
+        *slice = SlicePredictions {
             rows: slice.rows + more.rows,
             selected: slice.selected + more.selected,
-            sum: spread::finite(slice.sum + more.sum),
+            sum: histogram::clamp_to_finite(slice.sum + more.sum),
         };
-        if slices.len() > MOST_SLICES + 1 {
+        if slices.len() > MAX_DRIFT_SLICES + 1 {
             slices.pop_last();
         }
     }
 }
 
-impl Merge for Tally {
+impl MergeablePartial for DriftCounts {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
         self.columns.iter_mut().zip(right.columns).for_each(|(left, right)| left.merge(right));
         for (column, slices) in right.slices {
-            slices.into_iter().for_each(|(value, slice)| self.add(&column, value, slice));
+            slices.into_iter().for_each(|(value, slice)| self.add_to_slice(&column, value, slice));
         }
     }
 }

@@ -6,16 +6,16 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::Score;
-use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
-use crate::statistics::compensated::Compensated;
+use crate::model::ModelScorer;
+use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use crate::statistics::compensated::CompensatedSum;
 
 /// The maximum number of feature values to evaluate.
-const POINTS: usize = 19;
+const MAX_GRID_POINTS: usize = 19;
 
 /// The partial dependence of the predictions on one feature.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Dependence {
+pub struct PartialDependence {
     /// The name of the feature.
     pub feature: String,
     /// The evaluated values. For a numeric feature, all distinct values or the quantiles in steps of 5%. For a
@@ -27,26 +27,37 @@ pub struct Dependence {
 
 /// Computes the partial dependence of the model's `outputs` outputs on a feature. `rows` must match `schema`. Returns
 /// `None` for a sparse feature.
-pub fn dependence(model: &dyn Score, outputs: usize, schema: &Schema, rows: &EncodedShard, feature: usize) -> Option<Dependence> {
-    let grid: Vec<(Value, Column)> = match (&schema.features[feature].kind, &rows.columns[feature]) {
-        (FeatureKind::Numeric { .. }, column) => {
-            numbers(column, rows.rows).into_iter().map(|x| (x.into(), Column::F64(vec![x; rows.rows].into()))).collect()
-        }
-        (FeatureKind::Slots { names }, Column::Code(codes)) => {
-            let of = |code: u32| Some((names.get(code as usize)?.as_str().into(), Column::Code(vec![code; rows.rows].into())));
-            by_frequency(codes).into_iter().filter_map(of).take(POINTS).collect()
+pub fn partial_dependence(
+    model: &dyn ModelScorer,
+    outputs: usize,
+    schema: &EncodedSchema,
+    rows: &EncodedShard,
+    feature: usize,
+) -> Option<PartialDependence> {
+    let grid: Vec<(Value, EncodedColumn)> = match (&schema.features[feature].kind, &rows.columns[feature]) {
+        (FeatureKind::Numeric { .. }, column) => numeric_grid(column, rows.rows)
+            .into_iter()
+            .map(|x| (x.into(), EncodedColumn::F64(vec![x; rows.rows].into())))
+            .collect(),
+        (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) => {
+            let grid_point =
+                |code: u32| Some((names.get(code as usize)?.as_str().into(), EncodedColumn::Code(vec![code; rows.rows].into())));
+            codes_by_frequency(codes).into_iter().filter_map(grid_point).take(MAX_GRID_POINTS).collect()
         }
         _ => return None,
     };
-    let mut out =
-        Dependence { feature: schema.features[feature].name.clone(), values: Vec::new(), means: vec![Vec::new(); outputs] };
+    let mut out = PartialDependence {
+        feature: schema.features[feature].name.clone(),
+        values: Vec::new(),
+        means: vec![Vec::new(); outputs],
+    };
     let mut changed = rows.clone();
     for (value, column) in grid {
         changed.columns[feature] = column;
         let predictions = model.predict(&changed, 0..rows.rows);
         out.values.push(value);
         for (output, means) in out.means.iter_mut().enumerate() {
-            let sum = Compensated::of(predictions.iter().skip(output).step_by(outputs).copied());
+            let sum = CompensatedSum::from_terms(predictions.iter().skip(output).step_by(outputs).copied());
             means.push(Some(sum.value() / rows.rows as f64).filter(|mean| mean.is_finite()));
         }
     }
@@ -54,18 +65,18 @@ pub fn dependence(model: &dyn Score, outputs: usize, schema: &Schema, rows: &Enc
 }
 
 /// Returns the distinct finite values of a column, or evenly spaced quantiles if there are too many.
-fn numbers(column: &Column, rows: usize) -> Vec<f64> {
+fn numeric_grid(column: &EncodedColumn, rows: usize) -> Vec<f64> {
     let mut all: Vec<f64> = (0..rows).filter_map(|row| column.number(row)).filter(|x| x.is_finite()).collect();
     all.sort_by(f64::total_cmp);
-    if all.chunk_by(|a, b| a == b).count() > POINTS {
-        all = (1..=POINTS).map(|point| all[point * all.len() / (POINTS + 1)]).collect();
+    if all.chunk_by(|a, b| a == b).count() > MAX_GRID_POINTS {
+        all = (1..=MAX_GRID_POINTS).map(|point| all[point * all.len() / (MAX_GRID_POINTS + 1)]).collect();
     }
     all.dedup();
     all
 }
 
 /// Returns the distinct category codes, most frequent first.
-fn by_frequency(codes: &[u32]) -> Vec<u32> {
+fn codes_by_frequency(codes: &[u32]) -> Vec<u32> {
     let mut all = codes.to_vec();
     all.sort_unstable();
     let mut runs: Vec<&[u32]> = all.chunk_by(|a, b| a == b).collect();

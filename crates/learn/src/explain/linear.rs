@@ -2,12 +2,12 @@
 //!
 //! The contributions of all encoded columns of a feature are summed. Source: Lundberg and Lee (2017), corollary 1.
 
-use crate::model::{Model, affine};
-use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
+use crate::model::{Model, feature_shifts_and_scales};
+use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 /// Returns the intercept and coefficients of each output, or an empty list if the model is not linear.
-fn functions(model: &Model) -> Vec<(f64, &[f64])> {
-    match model.bare() {
+fn linear_functions(model: &Model) -> Vec<(f64, &[f64])> {
+    match model.base_model() {
         Model::Linear(model) => vec![(model.intercept, &model.coefficients)],
         Model::Softmax(model) => model.intercepts.iter().copied().zip(model.coefficients.iter().map(Vec::as_slice)).collect(),
         _ => Vec::new(),
@@ -16,19 +16,19 @@ fn functions(model: &Model) -> Vec<(f64, &[f64])> {
 
 /// Returns true if the model is linear, so that this module can explain it.
 pub fn is_linear(model: &Model) -> bool {
-    !functions(model).is_empty()
+    !linear_functions(model).is_empty()
 }
 
 /// Returns the mean contribution of each feature, output by output. `means` holds the mean of each encoded column
 /// before shifting and scaling.
-pub fn expected(model: &Model, schema: &Schema, means: &[f64]) -> Vec<f64> {
-    let (shift, scale) = affine(schema);
+pub fn expected_contributions(model: &Model, schema: &EncodedSchema, means: &[f64]) -> Vec<f64> {
+    let (shift, scale) = feature_shifts_and_scales(schema);
     let mut out = Vec::new();
-    for (_, coefficients) in functions(model) {
+    for (_, coefficients) in linear_functions(model) {
         let mut slots = 0..coefficients.len();
         for feature in &schema.features {
-            let own = slots.by_ref().take(feature.kind.width()).filter(|j| coefficients[*j] != 0.0);
-            out.push(own.fold(0.0, |sum, j| sum + coefficients[j] * scale[j] * (means[j] - shift[j])));
+            let indices = slots.by_ref().take(feature.kind.width()).filter(|j| coefficients[*j] != 0.0);
+            out.push(indices.fold(0.0, |sum, j| sum + coefficients[j] * scale[j] * (means[j] - shift[j])));
         }
     }
     out
@@ -38,25 +38,28 @@ pub fn expected(model: &Model, schema: &Schema, means: &[f64]) -> Vec<f64> {
 /// row's offset. Together they sum to the score before the link function.
 ///
 /// If `expected` (see [`expected_contributions`]) is empty, the baseline is the row whose encoded values are all 0.
-pub fn contributions(model: &Model, schema: &Schema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
-    let (functions, features) = (functions(model), schema.features.len());
+pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
+    let (functions, features) = (linear_functions(model), schema.features.len());
     let stride = functions.len() * (features + 1);
     let mut out = vec![0.0; shard.rows * stride];
     for (output, (mut base, mut rest)) in functions.into_iter().enumerate() {
         let first = output * (features + 1);
         for (at, (feature, column)) in schema.features.iter().zip(&shard.columns).enumerate() {
-            let own;
-            (own, rest) = rest.split_at(feature.kind.width());
+            let coefficients;
+            (coefficients, rest) = rest.split_at(feature.kind.width());
             let mean = expected.get(output * features + at).copied().unwrap_or(0.0);
             base += mean;
-            let of_slot = |slot: u32| own.get(slot as usize).copied().unwrap_or(0.0);
+            let coefficient_at = |slot: u32| coefficients.get(slot as usize).copied().unwrap_or(0.0);
             for (row, out) in out.chunks_exact_mut(stride).enumerate() {
                 let added = match (&feature.kind, column) {
                     (FeatureKind::Numeric { shift, scale }, _) => {
-                        own[0] * scale * (column.number(row).unwrap_or(f64::NAN) - shift)
+                        coefficients[0] * scale * (column.number(row).unwrap_or(f64::NAN) - shift)
                     }
-                    (_, Column::Code(codes)) => of_slot(codes[row]),
-                    _ => column.entries(row).into_iter().fold(0.0, |sum, (slot, value)| sum + of_slot(slot) * f64::from(value)),
+                    (_, EncodedColumn::Code(codes)) => coefficient_at(codes[row]),
+                    _ => column
+                        .entries(row)
+                        .into_iter()
+                        .fold(0.0, |sum, (slot, value)| sum + coefficient_at(slot) * f64::from(value)),
                 };
                 out[first + at] = added - mean;
             }

@@ -5,18 +5,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{LearnError, Merge};
-use crate::philox::Stream;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard, FeatureKind, Schema, Segment};
-use crate::statistics::{Once, SinglePass, params};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::philox::RandomStream;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use crate::statistics::{SinglePass, SinglePassAlgorithm, parse_params};
 
 /// The name of this pass in the program registry.
 pub const NAME: &str = "sample";
 
 /// One sampled row. Floats are stored as their bits, because JSON cannot represent NaN.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Row {
+struct SampledRow {
     /// The row's pseudorandom priority.
     drawn: u64,
     offset: u64,
@@ -26,13 +26,13 @@ struct Row {
 
 /// The result of the `sample` pass: the sampled rows in random order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Sample {
+pub struct RowSample {
     /// The maximum number of rows.
     most: usize,
-    rows: Vec<Row>,
+    rows: Vec<SampledRow>,
 }
 
-impl Merge for Sample {
+impl MergeablePartial for RowSample {
     fn merge(&mut self, right: Self) {
         self.rows.extend(right.rows);
         self.rows.sort_by_key(|row| row.drawn);
@@ -40,22 +40,22 @@ impl Merge for Sample {
     }
 }
 
-impl Sample {
+impl RowSample {
     /// Converts the sample to a shard with the given features, in which all rows are training rows.
-    pub fn shard(&self, schema: &Schema) -> EncodedShard {
+    pub fn to_shard(&self, schema: &EncodedSchema) -> EncodedShard {
         let column = |at: usize| {
             let values = self.rows.iter().map(|row| row.values.get(at).map_or(&[][..], Vec::as_slice));
             let firsts = values.clone().map(|words| words.first().copied().unwrap_or(u64::MAX));
             match schema.features[at].kind {
-                FeatureKind::Numeric { .. } => Column::F64(firsts.map(f64::from_bits).collect()),
-                FeatureKind::Slots { .. } => Column::Code(firsts.map(|code| code as u32).collect()),
+                FeatureKind::Numeric { .. } => EncodedColumn::F64(firsts.map(f64::from_bits).collect()),
+                FeatureKind::Slots { .. } => EncodedColumn::Code(firsts.map(|code| code as u32).collect()),
                 FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => {
                     let (mut offsets, mut entries) = (vec![0], Vec::new());
                     for words in values {
                         entries.extend(words.iter().map(|word| ((word >> 32) as u32, f32::from_bits(*word as u32))));
                         offsets.push(entries.len() as u32);
                     }
-                    Column::sparse(offsets, entries)
+                    EncodedColumn::sparse(offsets, entries)
                 }
             }
         };
@@ -73,26 +73,26 @@ impl Sample {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Pass {
-    segment: Segment,
+struct SamplePass {
+    segment: DataSplit,
     seed: u64,
     most: usize,
 }
 
-impl SinglePass for Pass {
-    type Partial = Sample;
-    type Output = Sample;
+impl SinglePass for SamplePass {
+    type Partial = RowSample;
+    type Output = RowSample;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Sample> {
-        let (lots, features) = shard.columns.split_last()?;
-        let stream = Stream::new(self.seed, "sample of rows", 0, 0);
-        let draw = |row: usize| (stream.bits(u128::from(lots.number(row).unwrap_or_default() as u64)), row);
-        let mut drawn: Vec<(u64, usize)> = shard.range(self.segment).map(draw).collect();
+    fn leaf(&self, shard: &EncodedShard) -> Option<RowSample> {
+        let (sampling_keys, features) = shard.columns.split_last()?;
+        let stream = RandomStream::new(self.seed, "sample of rows", 0, 0);
+        let prioritize = |row: usize| (stream.bits(u128::from(sampling_keys.number(row).unwrap_or_default() as u64)), row);
+        let mut drawn: Vec<(u64, usize)> = shard.range(self.segment).map(prioritize).collect();
         drawn.sort_unstable();
-        let of = |(drawn, row): (u64, usize)| {
-            let value = |column: &Column| match (column, column.number(row)) {
+        let to_sampled_row = |(drawn, row): (u64, usize)| {
+            let value = |column: &EncodedColumn| match (column, column.number(row)) {
                 (_, Some(number)) => vec![number.to_bits()],
-                (Column::Code(codes), _) => vec![u64::from(codes[row])],
+                (EncodedColumn::Code(codes), _) => vec![u64::from(codes[row])],
                 _ => column
                     .entries(row)
                     .into_iter()
@@ -100,12 +100,12 @@ impl SinglePass for Pass {
                     .collect(),
             };
             let offset = shard.offset.as_ref().map_or(0, |offsets| offsets[row].to_bits());
-            Row { drawn, offset, values: features.iter().map(value).collect() }
+            SampledRow { drawn, offset, values: features.iter().map(value).collect() }
         };
-        Some(Sample { most: self.most, rows: drawn.into_iter().take(self.most).map(of).collect() })
+        Some(RowSample { most: self.most, rows: drawn.into_iter().take(self.most).map(to_sampled_row).collect() })
     }
 
-    fn result(&self, total: Option<Sample>) -> Result<Sample, LearnError> {
+    fn result(&self, total: Option<RowSample>) -> Result<RowSample, LearnError> {
         Ok(total.unwrap_or_default())
     }
 }
@@ -117,6 +117,6 @@ impl SinglePass for Pass {
 ///
 /// # Errors
 /// Returns an error if a parameter is invalid.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(Once(params::<Pass>(spec)?))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(parse_params::<SamplePass>(spec)?))))
 }

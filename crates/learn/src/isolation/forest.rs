@@ -5,24 +5,27 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report, keep_least, merge_into};
-use crate::model::{Model, Task};
-use crate::shard::{EncodedShard, Schema, Segment};
+use crate::algorithm::{
+    AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial, ProgressMetric, keep_smallest_error,
+    merge_into,
+};
+use crate::model::{Model, PredictionTask};
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
+use crate::trees::dataset_statistics::check_shape;
 use crate::trees::model::TreeModel;
-use crate::trees::objective::Link;
-use crate::trees::survey::check_shape;
-use crate::trees::tree::Tree;
+use crate::trees::objective::LinkFunction;
+use crate::trees::tree::DecisionTree;
 
-use super::draw::{Drawn, Sample, TOGETHER};
-use super::grow::{Rules, grow, mean_path};
-use super::model::{IsolationModel, scores};
-use super::rank::{Counts, Search};
+use super::grow::{IsolationTreeParams, average_path_length, grow};
+use super::model::{IsolationModel, anomaly_scores};
+use super::radix_select::{ScoreDigitCounts, ScoreRadixSelect};
+use super::sampling::{IsolationSample, SampledRow, TREES_PER_RANDOM_BLOCK};
 
 /// The target size in bytes of the rows collected in one step.
 const STEP_BYTES: usize = 16 << 20;
 /// The maximum size in bytes of the samples for the smallest possible batch of trees.
-const MOST_BYTES: usize = 64 << 20;
+const MAX_BATCH_BYTES: usize = 64 << 20;
 /// The number of entries that a sparse row is assumed to have when steps are sized.
 const ASSUMED_ENTRIES: usize = 256;
 
@@ -40,22 +43,22 @@ pub struct IsolationForest {
     /// The expected fraction of anomalies in the training rows.
     pub contamination: Option<f64>,
     /// The schema of the encoded shards.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
 }
 
 /// The coordinator's training state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct State {
+pub struct IsolationState {
     /// The number of training rows, known after the first sampling step.
     rows: Option<u64>,
-    trees: Vec<Tree>,
-    search: Option<Search>,
+    trees: Vec<DecisionTree>,
+    search: Option<ScoreRadixSelect>,
     threshold: Option<f64>,
 }
 
 /// The step input, sent to every shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Message {
+pub enum IsolationStepInput {
     /// Sample rows for a batch of trees.
     Draw {
         /// The index of the first tree.
@@ -64,23 +67,23 @@ pub enum Message {
         count: u32,
     },
     /// Count the scores of the training rows for one pass of the radix selection.
-    Rank(Search),
+    Rank(ScoreRadixSelect),
 }
 
 /// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Partial {
+pub enum IsolationPartial {
     /// The sampled rows for a batch of trees.
-    Drawn(Sample),
+    Drawn(IsolationSample),
     /// The digit histogram of the scores.
-    Counts(Counts),
+    Counts(ScoreDigitCounts),
     /// An error, such as a shard that does not match the schema.
     Fault(String),
 }
 
 /// Per-shard state: the anomaly scores of the training rows. Once they are computed, the columns are no longer needed.
 #[derive(Debug, Default)]
-pub struct Scores(Option<Vec<f64>>);
+pub struct ShardAnomalyScores(Option<Vec<f64>>);
 
 /// The result of a fit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -95,33 +98,33 @@ pub struct FittedForest {
     pub warnings: Vec<String>,
 }
 
-impl Merge for Partial {
+impl MergeablePartial for IsolationPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Partial::Fault(a), Partial::Fault(b)) => keep_least(a, b),
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Drawn(a), Partial::Drawn(b)) if a.is_like(&b) => a.merge(b),
-            (Partial::Counts(a), Partial::Counts(b)) => {
+            (IsolationPartial::Fault(a), IsolationPartial::Fault(b)) => keep_smallest_error(a, b),
+            (IsolationPartial::Fault(_), _) => {}
+            (_, IsolationPartial::Fault(fault)) => *self = IsolationPartial::Fault(fault),
+            (IsolationPartial::Drawn(a), IsolationPartial::Drawn(b)) if a.has_same_shape(&b) => a.merge(b),
+            (IsolationPartial::Counts(a), IsolationPartial::Counts(b)) => {
                 b.into_iter().for_each(|(digit, count)| *a.entry(digit).or_default() += count);
             }
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = IsolationPartial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
 
 impl IsolationForest {
     /// Estimates the serialized size in bytes of the sample for one tree.
-    fn tree_bytes(&self) -> usize {
+    fn estimate_sample_bytes(&self) -> usize {
         let values =
             if self.schema.is_sparse() { 2 * self.schema.width().min(ASSUMED_ENTRIES) } else { self.schema.features.len() };
         self.max_samples as usize * (24 + 5 * values)
     }
 
     /// Returns the number of trees to sample in one step.
-    fn batch(&self) -> u32 {
-        let fit = (STEP_BYTES / self.tree_bytes()).clamp(1, u32::MAX as usize) as u32;
-        fit.next_multiple_of(TOGETHER)
+    fn trees_per_step(&self) -> u32 {
+        let fit = (STEP_BYTES / self.estimate_sample_bytes()).clamp(1, u32::MAX as usize) as u32;
+        fit.next_multiple_of(TREES_PER_RANDOM_BLOCK)
     }
 
     /// Checks that the samples are small enough to collect on the coordinator.
@@ -129,42 +132,51 @@ impl IsolationForest {
     /// # Errors
     /// Returns an error if the smallest batch would exceed `MAX_BATCH_BYTES`.
     pub fn check(&self) -> Result<(), LearnError> {
-        let bytes = self.tree_bytes() * TOGETHER as usize;
-        if bytes <= MOST_BYTES {
+        let bytes = self.estimate_sample_bytes() * TREES_PER_RANDOM_BLOCK as usize;
+        if bytes <= MAX_BATCH_BYTES {
             return Ok(());
         }
         let (rows, features) = (self.max_samples, self.schema.count_inputs());
-        let message = format!("a sample of {rows} rows with {features} features per tree is too large to collect on the coordinator");
+        let message =
+            format!("a sample of {rows} rows with {features} features per tree is too large to collect on the coordinator");
         Err(LearnError::param("max_samples", message).hint("reduce `max_samples`"))
     }
 
     /// Returns the forest once all trees have been built.
-    fn forest(&self, state: &State) -> Option<TreeModel> {
-        let whole = state.trees.len() == self.trees as usize;
+    fn completed_forest(&self, state: &IsolationState) -> Option<TreeModel> {
+        let is_complete = state.trees.len() == self.trees as usize;
         let trees = || state.trees.clone();
-        whole.then(|| TreeModel { task: Task::Anomaly, link: Link::Identity, base: vec![0.0], trees: trees(), single: false })
+        is_complete.then(|| TreeModel {
+            task: PredictionTask::Anomaly,
+            link: LinkFunction::Identity,
+            base: vec![0.0],
+            trees: trees(),
+            single: false,
+        })
     }
 
     /// Adds one shard's contribution to `total`.
-    fn add(
+    fn add_shard(
         &self,
-        message: &Message,
+        message: &IsolationStepInput,
         shard: &EncodedShard,
-        local: &Scores,
-        total: &mut Option<Partial>,
+        local: &ShardAnomalyScores,
+        total: &mut Option<IsolationPartial>,
     ) -> Result<(), LearnError> {
         match *message {
-            Message::Draw { first, count } => {
+            IsolationStepInput::Draw { first, count } => {
                 check_shape(&self.schema, shard)?;
-                let sample = total.get_or_insert_with(|| Partial::Drawn(Sample::new(self.max_samples, count)));
-                if let Partial::Drawn(sample) = sample {
-                    sample.add(self.seed, first, &self.schema, shard);
+                let sample = total.get_or_insert_with(|| IsolationPartial::Drawn(IsolationSample::new(self.max_samples, count)));
+                if let IsolationPartial::Drawn(sample) = sample {
+                    sample.add_shard(self.seed, first, &self.schema, shard);
                 }
             }
-            Message::Rank(search) => {
-                let Some(scores) = &local.0 else { return Err(LearnError::Data("the shard has not been scored because the forest is missing".into())) };
-                let counts = total.get_or_insert_with(|| Partial::Counts(Counts::new()));
-                if let Partial::Counts(counts) = counts {
+            IsolationStepInput::Rank(search) => {
+                let Some(scores) = &local.0 else {
+                    return Err(LearnError::Data("the shard has not been scored because the forest is missing".into()));
+                };
+                let counts = total.get_or_insert_with(|| IsolationPartial::Counts(ScoreDigitCounts::new()));
+                if let IsolationPartial::Counts(counts) = counts {
                     search.count(scores, counts);
                 }
             }
@@ -173,106 +185,123 @@ impl IsolationForest {
     }
 
     /// Builds a batch of trees from their samples, and starts the threshold search after the last tree.
-    fn take_rows(&self, state: &mut State, sample: &Sample) -> Result<Progress, LearnError> {
+    fn grow_batch(&self, state: &mut IsolationState, sample: &IsolationSample) -> Result<AlgorithmProgress, LearnError> {
         if sample.rows < 2 {
             let message = "found 1 training row, but an isolation forest requires at least 2";
             return Err(LearnError::Data(message.into()));
         }
-        if !self.is_ours(state, sample) {
+        if !self.is_expected_sample(state, sample) {
             return Err(LearnError::Data("partial result does not match the schema or the current step".into()));
         }
         state.rows = Some(sample.rows);
         let size = sample.rows.min(u64::from(self.max_samples));
-        let rules = Rules {
+        let params = IsolationTreeParams {
             schema: &self.schema,
             seed: self.seed,
             max_features: self.max_features,
             depth: size.next_power_of_two().trailing_zeros(),
-            unit: mean_path(size) * f64::from(self.trees),
+            path_normalizer: average_path_length(size) * f64::from(self.trees),
         };
         for rows in &sample.trees {
-            state.trees.push(grow(rules, state.trees.len() as u32, rows));
+            state.trees.push(grow(params, state.trees.len() as u32, rows));
         }
         if state.trees.len() < self.trees as usize {
-            return Ok(Progress::Continue);
+            return Ok(AlgorithmProgress::Continue);
         }
-        let Some(share) = self.contamination else { return Ok(Progress::Done) };
+        let Some(contamination) = self.contamination else { return Ok(AlgorithmProgress::Done) };
         // Select the threshold so that `floor(contamination * rows)` rows rank above it.
-        let above = (share * sample.rows as f64) as u64;
-        state.search = Some(Search::new(sample.rows - above.min(sample.rows - 1) - 1));
-        Ok(Progress::Continue)
+        let above = (contamination * sample.rows as f64) as u64;
+        state.search = Some(ScoreRadixSelect::new(sample.rows - above.min(sample.rows - 1) - 1));
+        Ok(AlgorithmProgress::Continue)
     }
 
     /// Returns whether the sample has the shape that the current step requested.
-    fn is_ours(&self, state: &State, sample: &Sample) -> bool {
+    fn is_expected_sample(&self, state: &IsolationState, sample: &IsolationSample) -> bool {
         let first = state.trees.len() as u32;
-        let asked = self.batch().min(self.trees.saturating_sub(first)) as usize;
+        let expected_trees = self.trees_per_step().min(self.trees.saturating_sub(first)) as usize;
         let size = sample.rows.min(u64::from(self.max_samples)) as usize;
         let (features, is_sparse) = (self.schema.features.len(), self.schema.is_sparse());
-        let whole = |tree: &Vec<Drawn>| tree.len() == size && tree.iter().all(|row| is_sparse || row.values.len() == features);
-        sample.size == self.max_samples && sample.trees.len() == asked && sample.trees.iter().all(whole)
+        let is_complete =
+            |tree: &Vec<SampledRow>| tree.len() == size && tree.iter().all(|row| is_sparse || row.values.len() == features);
+        sample.size == self.max_samples && sample.trees.len() == expected_trees && sample.trees.iter().all(is_complete)
     }
 
     /// Advances the threshold search by one digit.
-    fn take_counts(&self, state: &mut State, counts: &Counts) -> Result<Progress, LearnError> {
-        let search = state.search.as_mut().and_then(|search| search.take(counts));
+    fn advance_threshold_search(
+        &self,
+        state: &mut IsolationState,
+        counts: &ScoreDigitCounts,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        let search = state.search.as_mut().and_then(|search| search.advance(counts));
         let Some(found) = search else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
         state.threshold = found;
-        Ok(if found.is_some() { Progress::Done } else { Progress::Continue })
+        Ok(if found.is_some() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 }
 
-impl Algorithm for IsolationForest {
-    type State = State;
-    type Message = Message;
-    type Chapter = TreeModel;
-    type Local = Scores;
-    type Partial = Partial;
+impl DistributedAlgorithm for IsolationForest {
+    type State = IsolationState;
+    type StepInput = IsolationStepInput;
+    type BroadcastVariable = TreeModel;
+    type ShardState = ShardAnomalyScores;
+    type Partial = IsolationPartial;
     type Output = FittedForest;
 
-    fn start(&self) -> Result<State, LearnError> {
-        Ok(State::default())
+    fn start(&self) -> Result<IsolationState, LearnError> {
+        Ok(IsolationState::default())
     }
 
-    fn exchange(&self) -> Exchange {
-        Exchange::Sum
+    fn merge_strategy(&self) -> MergeStrategy {
+        MergeStrategy::Sum
     }
 
-    fn message(&self, state: &State) -> Message {
+    fn step_input(&self, state: &IsolationState) -> IsolationStepInput {
         if let Some(search) = state.search {
-            return Message::Rank(search);
+            return IsolationStepInput::Rank(search);
         }
         let first = state.trees.len() as u32;
-        Message::Draw { first, count: self.batch().min(self.trees - first) }
+        IsolationStepInput::Draw { first, count: self.trees_per_step().min(self.trees - first) }
     }
 
-    fn chapter(&self, state: &State, index: usize) -> Option<TreeModel> {
-        if index == 0 { self.forest(state) } else { None }
+    fn broadcast_variable(&self, state: &IsolationState, index: usize) -> Option<TreeModel> {
+        if index == 0 { self.completed_forest(state) } else { None }
     }
 
-    fn advance(&self, message: &Message, chapters: &[TreeModel], shard: &EncodedShard, local: &mut Scores) {
-        if let (Message::Rank(_), None, Some(forest)) = (message, &local.0, chapters.first()) {
-            local.0 = Some(scores(forest, &self.schema, shard, shard.range(Segment::Train)));
+    fn advance_shard_state(
+        &self,
+        message: &IsolationStepInput,
+        chapters: &[TreeModel],
+        shard: &EncodedShard,
+        local: &mut ShardAnomalyScores,
+    ) {
+        if let (IsolationStepInput::Rank(_), None, Some(forest)) = (message, &local.0, chapters.first()) {
+            local.0 = Some(anomaly_scores(forest, &self.schema, shard, shard.range(DataSplit::Train)));
         }
     }
 
-    fn reads_columns(&self, message: &Message, local: &Scores) -> bool {
-        matches!(message, Message::Draw { .. }) || local.0.is_none()
+    fn reads_columns(&self, message: &IsolationStepInput, local: &ShardAnomalyScores) -> bool {
+        matches!(message, IsolationStepInput::Draw { .. }) || local.0.is_none()
     }
 
-    fn local_bytes(&self, local: &Scores) -> usize {
+    fn shard_state_bytes(&self, local: &ShardAnomalyScores) -> usize {
         local.0.as_ref().map_or(0, |scores| scores.len() * size_of::<f64>())
     }
 
-    fn save_local<'l>(&self, local: &'l Scores) -> Option<Vec<StateSection<'l>>> {
+    fn save_shard_state<'l>(&self, local: &'l ShardAnomalyScores) -> Option<Vec<StateSection<'l>>> {
         Some(vec![StateSection::constant(local.0.as_deref()?)])
     }
 
-    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Scores, LearnError> {
-        Ok(Scores(Some(sections.array()?)))
+    fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<ShardAnomalyScores, LearnError> {
+        Ok(ShardAnomalyScores(Some(sections.array()?)))
     }
 
-    fn partial(&self, message: &Message, chapters: &[TreeModel], shard: &EncodedShard, local: &Scores) -> Option<Partial> {
+    fn partial(
+        &self,
+        message: &IsolationStepInput,
+        chapters: &[TreeModel],
+        shard: &EncodedShard,
+        local: &ShardAnomalyScores,
+    ) -> Option<IsolationPartial> {
         let mut total = None;
         self.accumulate(message, chapters, shard, local, &mut total);
         total
@@ -280,36 +309,38 @@ impl Algorithm for IsolationForest {
 
     fn accumulate(
         &self,
-        message: &Message,
+        message: &IsolationStepInput,
         _chapters: &[TreeModel],
         shard: &EncodedShard,
-        local: &Scores,
-        total: &mut Option<Partial>,
+        local: &ShardAnomalyScores,
+        total: &mut Option<IsolationPartial>,
     ) {
-        if shard.range(Segment::Train).is_empty() {
+        if shard.range(DataSplit::Train).is_empty() {
             return;
         }
-        if let Err(error) = self.add(message, shard, local, total) {
-            merge_into(total, Partial::Fault(error.to_string()));
+        if let Err(error) = self.add_shard(message, shard, local, total) {
+            merge_into(total, IsolationPartial::Fault(error.to_string()));
         }
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut IsolationState, total: Option<IsolationPartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
-            Some(Partial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(Partial::Drawn(sample)) if state.search.is_none() => self.take_rows(state, &sample),
-            Some(Partial::Counts(counts)) if state.search.is_some() => self.take_counts(state, &counts),
+            Some(IsolationPartial::Fault(fault)) => Err(LearnError::Data(fault)),
+            Some(IsolationPartial::Drawn(sample)) if state.search.is_none() => self.grow_batch(state, &sample),
+            Some(IsolationPartial::Counts(counts)) if state.search.is_some() => self.advance_threshold_search(state, &counts),
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
-    fn report(&self, state: &State) -> Vec<Report> {
-        vec![Report { name: "trees".into(), value: state.trees.len() as f64 }]
+    fn report(&self, state: &IsolationState) -> Vec<ProgressMetric> {
+        vec![ProgressMetric { name: "trees".into(), value: state.trees.len() as f64 }]
     }
 
-    fn finish(&self, state: State) -> Result<FittedForest, LearnError> {
-        let Some(forest) = self.forest(&state) else { return Err(LearnError::Data("training has not finished".into())) };
+    fn finish(&self, state: IsolationState) -> Result<FittedForest, LearnError> {
+        let Some(forest) = self.completed_forest(&state) else {
+            return Err(LearnError::Data("training has not finished".into()));
+        };
         let mut warnings = Vec::new();
         if forest.trees.iter().all(|tree| tree.splits() == 0) {
             warnings.push("all sampled rows are equal, so every row gets the same anomaly score".into());

@@ -8,8 +8,8 @@
 //! * [`radix_select`]: finds the score threshold that corresponds to `contamination`
 //! * [`forest`]: implements [`crate::algorithm::Algorithm`] using the modules above
 
-pub mod draw;
 pub mod forest;
 pub mod grow;
 pub mod model;
-pub mod rank;
+pub mod radix_select;
+pub mod sampling;

@@ -8,10 +8,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
+use crate::kernels::SimdLevel;
 use crate::math;
-use crate::model::{Kind, Score, Task};
-use crate::shard::{EncodedShard, Schema};
+use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::shard::{EncodedSchema, EncodedShard};
 use crate::trees::model::TreeModel;
 
 /// An isolation forest, stored as a tree ensemble that predicts normalized path lengths.
@@ -25,36 +25,36 @@ pub struct IsolationModel {
 }
 
 /// Converts a normalized mean path length to the anomaly score 2^−length.
-pub fn score(length: f64) -> f64 {
+pub fn anomaly_score(length: f64) -> f64 {
     math::exp(-std::f64::consts::LN_2 * length)
 }
 
-struct Opened(Box<dyn Score>);
+struct IsolationScorer(Box<dyn ModelScorer>);
 
-impl Score for Opened {
+impl ModelScorer for IsolationScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         self.0.margins(shard, rows)
     }
 
     fn link(&self, scores: &mut [f64]) {
-        scores.iter_mut().for_each(|length| *length = score(*length));
+        scores.iter_mut().for_each(|length| *length = anomaly_score(*length));
     }
 }
 
-impl Kind for IsolationModel {
-    fn task(&self) -> Task {
-        Task::Anomaly
+impl ModelKind for IsolationModel {
+    fn task(&self) -> PredictionTask {
+        PredictionTask::Anomaly
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         self.forest.check(schema)
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
-        Box::new(Opened(self.forest.open(level, schema)))
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        Box::new(IsolationScorer(self.forest.create_scorer(level, schema)))
     }
 
-    fn threshold(&self) -> Option<f64> {
+    fn anomaly_threshold(&self) -> Option<f64> {
         self.threshold
     }
 }
@@ -63,8 +63,8 @@ impl Kind for IsolationModel {
 ///
 /// # Panics
 /// Panics if the shard does not match the schema.
-pub fn scores(forest: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+pub fn anomaly_scores(forest: &TreeModel, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
     let mut out = forest.scores(schema, shard, rows, forest.trees.len());
-    out.iter_mut().for_each(|x| *x = score(*x));
+    out.iter_mut().for_each(|x| *x = anomaly_score(*x));
     out
 }

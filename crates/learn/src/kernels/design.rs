@@ -6,12 +6,12 @@
 use std::ops::Range;
 
 use crate::algorithm::LearnError;
-use crate::entry::Entry;
-use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
+use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+use crate::sparse_entry::SparseEntry;
 
 /// One column of a design matrix.
 #[derive(Debug, Clone, Copy)]
-pub enum Term<'a> {
+pub enum DesignColumn<'a> {
     /// Numbers stored as f32.
     F32(&'a [f32]),
     /// Numbers stored as f64.
@@ -43,39 +43,42 @@ pub enum Term<'a> {
     },
 }
 
-impl Term<'_> {
+impl DesignColumn<'_> {
     /// Returns whether the column is stored in a sparse format.
     pub fn is_sparse(&self) -> bool {
-        matches!(self, Term::Sparse { .. } | Term::Packed { .. })
+        matches!(self, DesignColumn::Sparse { .. } | DesignColumn::Packed { .. })
     }
 }
 
 /// The feature columns for a range of rows.
 #[derive(Debug, Clone)]
-pub struct Design<'a> {
+pub struct DesignMatrix<'a> {
     /// Each column with the index of its first feature, in schema order.
-    pub terms: Vec<(usize, Term<'a>)>,
+    pub terms: Vec<(usize, DesignColumn<'a>)>,
     /// Number of rows.
     pub rows: usize,
     /// The total number of features in all columns.
     pub width: usize,
 }
 
-impl<'a> Design<'a> {
+impl<'a> DesignMatrix<'a> {
     /// Creates a view of `rows` of a shard. Returns an error if the shard does not match the schema.
-    pub fn new(schema: &Schema, shard: &'a EncodedShard, rows: Range<usize>) -> Result<Self, LearnError> {
+    pub fn new(schema: &EncodedSchema, shard: &'a EncodedShard, rows: Range<usize>) -> Result<Self, LearnError> {
         if shard.columns.len() != schema.features.len() {
             let (have, want) = (shard.columns.len(), schema.features.len());
             return Err(LearnError::Data(format!("shard {} has {have} feature columns, the schema has {want}", shard.index)));
         }
         if rows.end > shard.rows || rows.start > rows.end {
-            return Err(LearnError::Data(format!("row range {rows:?} is out of bounds for shard {} with {} rows", shard.index, shard.rows)));
+            return Err(LearnError::Data(format!(
+                "row range {rows:?} is out of bounds for shard {} with {} rows",
+                shard.index, shard.rows
+            )));
         }
         let mut terms = Vec::with_capacity(shard.columns.len());
         let mut slot = 0;
         for (column, feature) in shard.columns.iter().zip(&schema.features) {
-            let term = term(column, &feature.kind, shard.rows, &rows)
-                .map_err(|what| LearnError::Data(format!("column `{}` of shard {}: {what}", feature.name, shard.index)))?;
+            let term = view_column(column, &feature.kind, shard.rows, &rows)
+                .map_err(|problem| LearnError::Data(format!("column `{}` of shard {}: {problem}", feature.name, shard.index)))?;
             terms.push((slot, term));
             slot += feature.kind.width();
         }
@@ -91,57 +94,70 @@ impl<'a> Design<'a> {
     /// order.
     #[inline]
     pub(crate) fn for_each_entry(&self, row: usize, mut visit: impl FnMut(usize, f64)) {
-        let own = |offsets: &[u32]| offsets[row] as usize..offsets[row + 1] as usize;
+        let entry_range = |offsets: &[u32]| offsets[row] as usize..offsets[row + 1] as usize;
         for &(first, term) in &self.terms {
             match term {
-                Term::Sparse { offsets, entries, .. } => {
-                    entries[own(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                DesignColumn::Sparse { offsets, entries, .. } => {
+                    entries[entry_range(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
                 }
-                Term::Packed { offsets, entries, .. } => {
-                    entries[own(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                DesignColumn::Packed { offsets, entries, .. } => {
+                    entries[entry_range(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
                 }
-                Term::F32(_) | Term::F64(_) | Term::Code { .. } => {}
+                DesignColumn::F32(_) | DesignColumn::F64(_) | DesignColumn::Code { .. } => {}
             }
         }
     }
 
     /// Returns a view of a subrange of the rows.
-    pub fn slice(&self, rows: Range<usize>) -> Design<'a> {
-        let terms = self.terms.iter().map(|(slot, term)| (*slot, cut(term, &rows))).collect();
-        Design { terms, rows: rows.len(), width: self.width }
+    pub fn slice(&self, rows: Range<usize>) -> DesignMatrix<'a> {
+        let terms = self.terms.iter().map(|(slot, term)| (*slot, slice_column(term, &rows))).collect();
+        DesignMatrix { terms, rows: rows.len(), width: self.width }
     }
 }
 
-fn cut<'a>(term: &Term<'a>, rows: &Range<usize>) -> Term<'a> {
+fn slice_column<'a>(term: &DesignColumn<'a>, rows: &Range<usize>) -> DesignColumn<'a> {
     match *term {
-        Term::F32(x) => Term::F32(&x[rows.clone()]),
-        Term::F64(x) => Term::F64(&x[rows.clone()]),
-        Term::Code { codes, slots } => Term::Code { codes: &codes[rows.clone()], slots },
-        Term::Sparse { offsets, entries, slots } => Term::Sparse { offsets: &offsets[rows.start..=rows.end], entries, slots },
-        Term::Packed { offsets, entries, slots } => Term::Packed { offsets: &offsets[rows.start..=rows.end], entries, slots },
+        DesignColumn::F32(x) => DesignColumn::F32(&x[rows.clone()]),
+        DesignColumn::F64(x) => DesignColumn::F64(&x[rows.clone()]),
+        DesignColumn::Code { codes, slots } => DesignColumn::Code { codes: &codes[rows.clone()], slots },
+        DesignColumn::Sparse { offsets, entries, slots } => {
+            DesignColumn::Sparse { offsets: &offsets[rows.start..=rows.end], entries, slots }
+        }
+        DesignColumn::Packed { offsets, entries, slots } => {
+            DesignColumn::Packed { offsets: &offsets[rows.start..=rows.end], entries, slots }
+        }
     }
 }
 
-fn term<'a>(column: &'a Column, kind: &FeatureKind, rows: usize, range: &Range<usize>) -> Result<Term<'a>, String> {
-    let whole = match (column, kind) {
-        (Column::F32(x), FeatureKind::Numeric { .. }) if x.len() == rows => Term::F32(x),
-        (Column::F64(x), FeatureKind::Numeric { .. }) if x.len() == rows => Term::F64(x),
-        (Column::Code(codes), FeatureKind::Slots { names }) if codes.len() == rows => Term::Code { codes, slots: names.len() },
-        (Column::Sparse { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
-            check_sparse(offsets, entries, kind.width())?;
-            Term::Sparse { offsets, entries, slots: kind.width() }
+fn view_column<'a>(
+    column: &'a EncodedColumn,
+    kind: &FeatureKind,
+    rows: usize,
+    range: &Range<usize>,
+) -> Result<DesignColumn<'a>, String> {
+    let full = match (column, kind) {
+        (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == rows => DesignColumn::F32(x),
+        (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == rows => DesignColumn::F64(x),
+        (EncodedColumn::Code(codes), FeatureKind::Slots { names }) if codes.len() == rows => {
+            DesignColumn::Code { codes, slots: names.len() }
         }
-        (Column::Packed { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
+        (EncodedColumn::Sparse { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
             check_sparse(offsets, entries, kind.width())?;
-            Term::Packed { offsets, entries, slots: kind.width() }
+            DesignColumn::Sparse { offsets, entries, slots: kind.width() }
         }
-        (Column::Bytes { .. }, _) => return Err("a string column cannot be used as a feature; encode it (one_hot, hash) or drop it".into()),
+        (EncodedColumn::Packed { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
+            check_sparse(offsets, entries, kind.width())?;
+            DesignColumn::Packed { offsets, entries, slots: kind.width() }
+        }
+        (EncodedColumn::Bytes { .. }, _) => {
+            return Err("a string column cannot be used as a feature; encode it (one_hot, hash) or drop it".into());
+        }
         _ => return Err("the encoding does not match the schema".into()),
     };
-    Ok(cut(&whole, range))
+    Ok(slice_column(&full, range))
 }
 
-fn check_sparse(offsets: &[u32], entries: &[impl Entry], width: usize) -> Result<(), String> {
+fn check_sparse(offsets: &[u32], entries: &[impl SparseEntry], width: usize) -> Result<(), String> {
     let ascending = offsets.is_sorted();
     if !ascending || offsets.last().is_some_and(|&end| end as usize > entries.len()) {
         return Err("the sparse row offsets are unsorted or out of bounds".into());

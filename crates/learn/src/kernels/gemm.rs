@@ -4,87 +4,87 @@
 //! its current value. Tile, block and panel sizes and the register width therefore affect speed but never the result.
 //! This is the only kernel that uses fused multiply-add.
 
-use super::level::{Kernel, Level, Single, Vector};
+use super::simd::{F32Vector, SimdKernel, SimdLevel, SimdVector};
 
 /// The block size along `k`, chosen so that a panel of `b` stays in the L1 cache.
-const DEPTH: usize = 256;
+const DEPTH_BLOCK: usize = 256;
 /// The maximum dimensions of a register tile.
-const MOST_ROWS: usize = 12;
-const MOST_COLUMNS: usize = 32;
+const MAX_TILE_ROWS: usize = 12;
+const MAX_TILE_COLUMNS: usize = 32;
 
 /// A strided view of a matrix. Element (i, k) is at `i * row_stride + k * column_stride`.
 #[derive(Debug, Clone, Copy)]
-pub struct Matrix<'a> {
+pub struct MatrixView<'a> {
     /// The elements.
     pub values: &'a [f32],
     /// The distance between consecutive rows.
-    pub row: usize,
+    pub row_stride: usize,
     /// The distance between consecutive columns.
-    pub column: usize,
+    pub column_stride: usize,
 }
 
-impl<'a> Matrix<'a> {
+impl<'a> MatrixView<'a> {
     /// Creates a view of a row-major matrix with `columns` columns.
-    pub fn of_rows(values: &'a [f32], columns: usize) -> Self {
-        Self { values, row: columns, column: 1 }
+    pub fn row_major(values: &'a [f32], columns: usize) -> Self {
+        Self { values, row_stride: columns, column_stride: 1 }
     }
 
     /// Returns the transpose without copying.
     #[must_use]
     pub fn transposed(self) -> Self {
-        Self { row: self.column, column: self.row, ..self }
+        Self { row_stride: self.column_stride, column_stride: self.row_stride, ..self }
     }
 
     /// Returns whether a matrix of this shape is within the bounds of `values`.
-    fn holds(&self, rows: usize, columns: usize) -> bool {
-        rows == 0 || columns == 0 || (rows - 1) * self.row + (columns - 1) * self.column < self.values.len()
+    fn fits_shape(&self, rows: usize, columns: usize) -> bool {
+        rows == 0 || columns == 0 || (rows - 1) * self.row_stride + (columns - 1) * self.column_stride < self.values.len()
     }
 }
 
 /// The right operand of a product, packed into panels for one instruction set. Within a panel, the columns for each `k`
 /// are contiguous.
 #[derive(Debug, Clone)]
-pub struct Packed {
-    level: Level,
+pub struct PackedMatrix {
+    level: SimdLevel,
     depth: usize,
     columns: usize,
     values: Vec<f32>,
 }
 
-impl Packed {
+impl PackedMatrix {
     /// Packs a matrix of `depth` rows and `columns` columns.
     ///
     /// # Panics
     /// Panics if `b` has too few elements.
-    pub fn new(level: Level, b: Matrix<'_>, depth: usize, columns: usize) -> Self {
-        assert!(b.holds(depth, columns), "the matrix has too few elements for its shape");
-        let values = level.run(Pack { b, depth, columns });
+    pub fn new(level: SimdLevel, b: MatrixView<'_>, depth: usize, columns: usize) -> Self {
+        assert!(b.fits_shape(depth, columns), "the matrix has too few elements for its shape");
+        let values = level.run(PackKernel { b, depth, columns });
         Self { level, depth, columns, values }
     }
 }
 
-struct Pack<'a> {
-    b: Matrix<'a>,
+struct PackKernel<'a> {
+    b: MatrixView<'a>,
     depth: usize,
     columns: usize,
 }
 
-impl Kernel for Pack<'_> {
+impl SimdKernel for PackKernel<'_> {
     type Output = Vec<f32>;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Vec<f32> {
-        let Pack { b, depth, columns } = self;
-        let width = 2 * <V::Single as Single>::WIDTH;
+    fn run<V: SimdVector>(self) -> Vec<f32> {
+        let PackKernel { b, depth, columns } = self;
+        let width = 2 * <V::Single as F32Vector>::WIDTH;
         let mut out = vec![0.0; columns.div_ceil(width) * depth * width];
         for (panel, out) in out.chunks_exact_mut((depth * width).max(1)).enumerate() {
             let first = panel * width;
-            let there = width.min(columns - first);
+            let valid_columns = width.min(columns - first);
             for (k, line) in out.chunks_exact_mut(width).enumerate() {
-                let from = k * b.row + first * b.column;
-                match b.column {
-                    1 => line[..there].copy_from_slice(&b.values[from..from + there]),
-                    step => line[..there].iter_mut().enumerate().for_each(|(j, x)| *x = b.values[from + j * step]),
+                let from = k * b.row_stride + first * b.column_stride;
+                match b.column_stride {
+                    1 => line[..valid_columns].copy_from_slice(&b.values[from..from + valid_columns]),
+                    step => line[..valid_columns].iter_mut().enumerate().for_each(|(j, x)| *x = b.values[from + j * step]),
                 }
             }
         }
@@ -96,14 +96,14 @@ impl Kernel for Pack<'_> {
 ///
 /// # Panics
 /// Panics if `a` or `c` has too few elements.
-pub fn gemm(a: Matrix<'_>, b: &Packed, rows: usize, c: &mut [f32]) {
-    assert!(a.holds(rows, b.depth) && c.len() >= rows * b.columns, "a matrix has too few elements for its shape");
-    b.level.run(Product { a, b, rows, c });
+pub fn gemm(a: MatrixView<'_>, b: &PackedMatrix, rows: usize, c: &mut [f32]) {
+    assert!(a.fits_shape(rows, b.depth) && c.len() >= rows * b.columns, "a matrix has too few elements for its shape");
+    b.level.run(GemmKernel { a, b, rows, c });
 }
 
-struct Product<'a> {
-    a: Matrix<'a>,
-    b: &'a Packed,
+struct GemmKernel<'a> {
+    a: MatrixView<'a>,
+    b: &'a PackedMatrix,
     rows: usize,
     c: &'a mut [f32],
 }
@@ -120,50 +120,50 @@ struct Tile {
     stride: usize,
 }
 
-impl Kernel for Product<'_> {
+impl SimdKernel for GemmKernel<'_> {
     type Output = ();
 
     #[inline(always)]
-    fn run<V: Vector>(self) {
-        let Product { a, b, rows, c } = self;
-        let width = 2 * <V::Single as Single>::WIDTH;
-        for from in (0..b.depth).step_by(DEPTH) {
-            let depth = DEPTH.min(b.depth - from);
+    fn run<V: SimdVector>(self) {
+        let GemmKernel { a, b, rows, c } = self;
+        let width = 2 * <V::Single as F32Vector>::WIDTH;
+        for from in (0..b.depth).step_by(DEPTH_BLOCK) {
+            let depth = DEPTH_BLOCK.min(b.depth - from);
             for panel in 0..b.columns.div_ceil(width) {
                 let first = panel * width;
-                let there = width.min(b.columns - first);
+                let valid_columns = width.min(b.columns - first);
                 let packed = &b.values[(panel * b.depth + from) * width..][..depth * width];
                 let mut i = 0;
                 while i < rows {
-                    let n = <V::Single as Single>::ROWS.min(rows - i);
+                    let n = <V::Single as F32Vector>::ROWS.min(rows - i);
                     let at = i * b.columns + first;
                     // The assertion in `gemm` guarantees that every element accessed here is in bounds.
-                    let from = &a.values[i * a.row + from * a.column..];
+                    let from = &a.values[i * a.row_stride + from * a.column_stride..];
                     let tile = Tile {
                         depth,
                         a: from.as_ptr(),
-                        row: a.row,
-                        column: a.column,
+                        row: a.row_stride,
+                        column: a.column_stride,
                         b: packed.as_ptr(),
                         c: std::ptr::null_mut(),
                         stride: b.columns,
                     };
-                    if there == width {
+                    if valid_columns == width {
                         let c = &mut c[at..];
                         // SAFETY: `n` rows of `width` elements, `stride` apart, are within `c`, and `depth` steps are
                         // within `a` and `b`.
-                        unsafe { rows_of::<V::Single>(n, Tile { c: c.as_mut_ptr(), ..tile }) };
+                        unsafe { dispatch_tile::<V::Single>(n, Tile { c: c.as_mut_ptr(), ..tile }) };
                     } else {
                         // The last panel is incomplete, so compute it in a zero-padded buffer.
-                        let mut own = [[0.0_f32; MOST_COLUMNS]; MOST_ROWS];
-                        for (r, own) in own.iter_mut().enumerate().take(n) {
-                            own[..there].copy_from_slice(&c[at + r * b.columns..][..there]);
+                        let mut padded = [[0.0_f32; MAX_TILE_COLUMNS]; MAX_TILE_ROWS];
+                        for (r, padded) in padded.iter_mut().enumerate().take(n) {
+                            padded[..valid_columns].copy_from_slice(&c[at + r * b.columns..][..valid_columns]);
                         }
-                        let c_own = own.as_flattened_mut().as_mut_ptr();
+                        let padded_ptr = padded.as_flattened_mut().as_mut_ptr();
                         // SAFETY: as above, and `padded` is large enough for any tile.
-                        unsafe { rows_of::<V::Single>(n, Tile { c: c_own, stride: MOST_COLUMNS, ..tile }) };
-                        for (r, own) in own.iter().enumerate().take(n) {
-                            c[at + r * b.columns..][..there].copy_from_slice(&own[..there]);
+                        unsafe { dispatch_tile::<V::Single>(n, Tile { c: padded_ptr, stride: MAX_TILE_COLUMNS, ..tile }) };
+                        for (r, padded) in padded.iter().enumerate().take(n) {
+                            c[at + r * b.columns..][..valid_columns].copy_from_slice(&padded[..valid_columns]);
                         }
                     }
                     i += n;
@@ -175,12 +175,12 @@ impl Kernel for Product<'_> {
 
 /// Dispatches to the microkernel for a tile of `rows` rows.
 #[inline(always)]
-unsafe fn rows_of<S: Single>(rows: usize, tile: Tile) {
+unsafe fn dispatch_tile<S: F32Vector>(rows: usize, tile: Tile) {
     macro_rules! each {
         ($($n:literal)*) => {
             match rows {
                 // SAFETY: guaranteed by the caller. No instruction set uses tiles of more than `S::ROWS` rows.
-                $($n if $n <= S::ROWS => unsafe { sum::<S, $n>(tile) },)*
+                $($n if $n <= S::ROWS => unsafe { microkernel::<S, $n>(tile) },)*
                 _ => unreachable!("a tile has at most {} rows", S::ROWS),
             }
         };
@@ -190,7 +190,7 @@ unsafe fn rows_of<S: Single>(rows: usize, tile: Tile) {
 
 /// Multiplies one tile, keeping its accumulators in registers for the whole loop over `k`.
 #[inline(always)]
-unsafe fn sum<S: Single, const ROWS: usize>(tile: Tile) {
+unsafe fn microkernel<S: F32Vector, const ROWS: usize>(tile: Tile) {
     let Tile { depth, a, row, column, b, c, stride } = tile;
     // SAFETY: the caller guarantees that all accesses below are in bounds.
     unsafe {
@@ -226,11 +226,14 @@ mod tests {
 
     /// Reference implementation: one chain of fused multiply-adds per element.
     #[expect(clippy::disallowed_methods, reason = "the reference implementation needs `mul_add`")]
-    fn by_hand(a: Matrix<'_>, b: Matrix<'_>, [m, k, n]: [usize; 3], c: &mut [f32]) {
+    fn naive_gemm(a: MatrixView<'_>, b: MatrixView<'_>, [m, k, n]: [usize; 3], c: &mut [f32]) {
         for i in 0..m {
             for j in 0..n {
                 for step in 0..k {
-                    let (x, y) = (a.values[i * a.row + step * a.column], b.values[step * b.row + j * b.column]);
+                    let (x, y) = (
+                        a.values[i * a.row_stride + step * a.column_stride],
+                        b.values[step * b.row_stride + j * b.column_stride],
+                    );
                     c[i * n + j] = x.mul_add(y, c[i * n + j]);
                 }
             }
@@ -238,18 +241,18 @@ mod tests {
     }
 
     #[test]
-    fn every_level_gives_one_chain_an_element() {
+    fn gemm_matches_reference_on_every_instruction_set() {
         for shape in [[1, 1, 1], [7, 300, 33], [12, 5, 64], [13, 257, 1], [25, 40, 31], [3, 0, 4], [30, 600, 17]] {
             let [m, k, n] = shape;
             let (a, b, start) = (numbers(m * k, 1), numbers(k * n, 2), numbers(m * n, 3));
-            let plain = (Matrix::of_rows(&a, k), Matrix::of_rows(&b, n));
-            let turned = (Matrix::of_rows(&a, m).transposed(), Matrix::of_rows(&b, k).transposed());
-            for (a, b) in [plain, turned] {
+            let plain = (MatrixView::row_major(&a, k), MatrixView::row_major(&b, n));
+            let transposed = (MatrixView::row_major(&a, m).transposed(), MatrixView::row_major(&b, k).transposed());
+            for (a, b) in [plain, transposed] {
                 let mut expected = start.clone();
-                by_hand(a, b, shape, &mut expected);
-                for level in Level::available() {
+                naive_gemm(a, b, shape, &mut expected);
+                for level in SimdLevel::available() {
                     let mut found = start.clone();
-                    gemm(a, &Packed::new(level, b, k, n), m, &mut found);
+                    gemm(a, &PackedMatrix::new(level, b, k, n), m, &mut found);
                     assert!(found.iter().zip(&expected).all(|(x, y)| x.to_bits() == y.to_bits()), "{shape:?} {}", level.name());
                 }
             }

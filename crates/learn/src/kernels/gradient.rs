@@ -5,17 +5,17 @@
 
 use std::mem::swap;
 
-use super::accumulate::Sums;
-use super::design::Design;
-use super::level::{Kernel, Level, Vector};
-use super::loss::{Linked, Loss, link};
-use super::margins::{Linear, begin};
-use super::sweep::{Ahead, Sweep};
-use super::{CHUNK, Chunk, LANES, Rows, lane_sum};
+use super::accumulate::FeatureAccumulators;
+use super::design::DesignMatrix;
+use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
+use super::margins::{LinearPredictor, init_margins};
+use super::simd::{SimdKernel, SimdLevel, SimdVector};
+use super::sweep::{ColumnPrefetcher, ColumnSweep};
+use super::{CHUNK, Chunk, LANES, RowTargets, lane_sum};
 
 /// The loss and gradient, summed over the rows of a shard.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Gradient {
+pub struct LossGradient {
     /// Σ weight · loss.
     pub loss: f64,
     /// The gradient of the intercept: Σ r, where r is the sample weight times the derivative of the loss.
@@ -28,51 +28,57 @@ pub struct Gradient {
 ///
 /// # Panics
 /// Panics if the dimensions of `rows`, `design` and `linear` do not match.
-pub fn gradient(level: Level, loss: Loss, design: &Design<'_>, linear: Linear<'_>, rows: Rows<'_>) -> Gradient {
-    rows.check(design);
+pub fn gradient(
+    level: SimdLevel,
+    loss: GlmLoss,
+    design: &DesignMatrix<'_>,
+    linear: LinearPredictor<'_>,
+    rows: RowTargets<'_>,
+) -> LossGradient {
+    rows.assert_lengths(design);
     assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
     assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
-    level.run(Fused { loss, design, linear, rows })
+    level.run(GradientKernel { loss, design, linear, rows })
 }
 
-struct Fused<'a> {
-    loss: Loss,
-    design: &'a Design<'a>,
-    linear: Linear<'a>,
-    rows: Rows<'a>,
+struct GradientKernel<'a> {
+    loss: GlmLoss,
+    design: &'a DesignMatrix<'a>,
+    linear: LinearPredictor<'a>,
+    rows: RowTargets<'a>,
 }
 
-impl Kernel for Fused<'_> {
-    type Output = Gradient;
+impl SimdKernel for GradientKernel<'_> {
+    type Output = LossGradient;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Gradient {
+    fn run<V: SimdVector>(self) -> LossGradient {
         let Self { loss, design, linear, rows } = self;
         let (mut one, mut other) = (Chunk::ZERO, Chunk::ZERO);
         let (mut margin, mut residual) = (&mut one, &mut other);
         let (mut loss_lanes, mut total) = ([0.0; LANES], [0.0; LANES]);
-        let (mut sums, mut ahead) = (Sums::new(design), Ahead::some(design));
+        let (mut sums, mut prefetcher) = (FeatureAccumulators::new(design), ColumnPrefetcher::partial_chunks(design));
         // One sweep computes the margins of the current chunk and the gradient sums of the previous chunk.
-        let (mut at, mut before) = (0, 0);
+        let (mut at, mut previous_len) = (0, 0);
         while at < design.rows {
             let n = CHUNK.min(design.rows - at);
             let out = &mut margin.as_flattened_mut()[..n];
-            begin(&linear, rows.offset, at, out);
-            let sweep = Sweep { design, linear: &linear, next: at, last: at - before };
-            if n == before {
+            init_margins(&linear, rows.offset, at, out);
+            let sweep = ColumnSweep { design, linear: &linear, margin_start: at, residual_start: at - previous_len };
+            if n == previous_len {
                 sweep.run::<V, true, true>(out, &residual.as_flattened()[..n], &mut sums);
             } else {
                 sweep.run::<V, true, false>(out, &[], &mut sums);
-                sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..before], &mut sums);
+                sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..previous_len], &mut sums);
             }
-            ahead.aim(at + n);
-            let linked = Linked { margin: out, curvature: &mut [], loss: &mut loss_lanes, total: &mut total };
-            link::<false>(loss, &rows, at, &mut ahead, linked);
+            prefetcher.seek(at + n);
+            let linked = LossBuffers { margin: out, hessian: &mut [], loss: &mut loss_lanes, total: &mut total };
+            evaluate_loss::<false>(loss, &rows, at, &mut prefetcher, linked);
             swap(&mut margin, &mut residual);
-            (at, before) = (at + n, n);
+            (at, previous_len) = (at + n, n);
         }
-        let sweep = Sweep { design, linear: &linear, next: 0, last: at - before };
-        sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..before], &mut sums);
-        Gradient { loss: lane_sum(&loss_lanes), residual: lane_sum(&total), sums: sums.finish(design) }
+        let sweep = ColumnSweep { design, linear: &linear, margin_start: 0, residual_start: at - previous_len };
+        sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..previous_len], &mut sums);
+        LossGradient { loss: lane_sum(&loss_lanes), residual: lane_sum(&total), sums: sums.finish(design) }
     }
 }

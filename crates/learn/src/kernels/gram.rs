@@ -6,13 +6,13 @@
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
-use super::design::{Design, Term};
-use super::level::{Kernel, Level, Vector};
-use super::loss::{Linked, Loss, link};
-use super::margins::{Linear, chunk};
-use super::sweep::Ahead;
-use super::{CHUNK, Chunk, LANES, MOST_PARTS, Number, Rows, lane_sum};
-use crate::entry::Entry;
+use super::design::{DesignColumn, DesignMatrix};
+use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
+use super::margins::{LinearPredictor, chunk_margins};
+use super::simd::{SimdKernel, SimdLevel, SimdVector};
+use super::sweep::ColumnPrefetcher;
+use super::{CHUNK, Chunk, ColumnFloat, LANES, MAX_PARTS, RowTargets, lane_sum};
+use crate::sparse_entry::SparseEntry;
 
 /// Sums over the rows of a shard, in the columns `[1, t_1 … t_p]`.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,7 +28,7 @@ pub struct SecondOrder {
 
 /// The shift and scale of every feature, including those of categorical and sparse columns.
 #[derive(Debug, Clone, Copy)]
-pub struct Affine<'a> {
+pub struct AffineTransform<'a> {
     /// Subtracted from the value first.
     pub shift: &'a [f64],
     /// Multiplies the shifted value.
@@ -40,63 +40,63 @@ pub struct Affine<'a> {
 /// # Panics
 /// Panics if the dimensions of `rows`, `design`, `linear` and `affine` do not match.
 pub fn second_order(
-    level: Level,
-    loss: Loss,
-    design: &Design<'_>,
-    linear: Linear<'_>,
-    affine: Affine<'_>,
-    rows: Rows<'_>,
+    level: SimdLevel,
+    loss: GlmLoss,
+    design: &DesignMatrix<'_>,
+    linear: LinearPredictor<'_>,
+    affine: AffineTransform<'_>,
+    rows: RowTargets<'_>,
 ) -> SecondOrder {
-    rows.check(design);
+    rows.assert_lengths(design);
     let lengths = [linear.weight.len(), linear.shift.len(), affine.shift.len(), affine.scale.len()];
     assert_eq!(lengths, [design.width; 4], "expected one value per feature");
-    level.run(Fused { loss, design, linear, affine, rows })
+    level.run(HessianKernel { loss, design, linear, affine, rows })
 }
 
-struct Fused<'a> {
-    loss: Loss,
-    design: &'a Design<'a>,
-    linear: Linear<'a>,
-    affine: Affine<'a>,
-    rows: Rows<'a>,
+struct HessianKernel<'a> {
+    loss: GlmLoss,
+    design: &'a DesignMatrix<'a>,
+    linear: LinearPredictor<'a>,
+    affine: AffineTransform<'a>,
+    rows: RowTargets<'a>,
 }
 
 /// One dense column of a chunk. It holds the transformed values, which are then multiplied by √h. Padding rows are 0.
-type Dense = Chunk;
+type DenseColumn = Chunk;
 
 /// The number of rows of the Hessian that are computed together.
 const BAND: usize = 4;
 
-impl Kernel for Fused<'_> {
+impl SimdKernel for HessianKernel<'_> {
     type Output = SecondOrder;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> SecondOrder {
+    fn run<V: SimdVector>(self) -> SecondOrder {
         let Self { loss, design, linear, affine, rows } = self;
         let width = design.width + 1;
-        let mut dense: Vec<Dense> = vec![Dense::ZERO; width];
-        let (mut residual, mut root) = (Chunk::ZERO, Chunk::ZERO);
+        let mut dense: Vec<DenseColumn> = vec![DenseColumn::ZERO; width];
+        let (mut residual, mut sqrt_hessian) = (Chunk::ZERO, Chunk::ZERO);
         let (mut loss_lanes, mut total) = ([0.0; LANES], [0.0; LANES]);
         let mut gradient = vec![0.0; width];
         let mut hessian = vec![0.0; width * (width + 1) / 2];
-        let mut ahead = Ahead::whole(design);
+        let mut prefetcher = ColumnPrefetcher::full_chunks(design);
         let mut at = 0;
         while at < design.rows {
             let n = CHUNK.min(design.rows - at);
-            let (margin, past) = residual.as_flattened_mut().split_at_mut(n);
-            let (curvature, no_curvature) = root.as_flattened_mut().split_at_mut(n);
-            chunk::<V>(design, &linear, rows.offset, at, margin);
-            let linked = Linked { margin, curvature, loss: &mut loss_lanes, total: &mut total };
-            link::<true>(loss, &rows, at, &mut Ahead::none(), linked);
-            for c in curvature {
+            let (margin, residual_padding) = residual.as_flattened_mut().split_at_mut(n);
+            let (row_hessian, hessian_padding) = sqrt_hessian.as_flattened_mut().split_at_mut(n);
+            chunk_margins::<V>(design, &linear, rows.offset, at, margin);
+            let linked = LossBuffers { margin, hessian: row_hessian, loss: &mut loss_lanes, total: &mut total };
+            evaluate_loss::<true>(loss, &rows, at, &mut ColumnPrefetcher::disabled(), linked);
+            for c in row_hessian {
                 *c = c.sqrt();
             }
-            past.fill(0.0);
-            no_curvature.fill(0.0);
-            ahead.aim(at + n);
-            let weigh = Weigh { residual: &residual, root: &root };
-            fill::<V>(design, affine, at, n, &weigh, &mut dense, &mut gradient);
-            triangle::<V>(&dense, &mut hessian, &mut ahead);
+            residual_padding.fill(0.0);
+            hessian_padding.fill(0.0);
+            prefetcher.seek(at + n);
+            let weights = ChunkWeights { residual: &residual, sqrt_hessian: &sqrt_hessian };
+            fill_dense_columns::<V>(design, affine, at, n, &weights, &mut dense, &mut gradient);
+            accumulate_triangle::<V>(&dense, &mut hessian, &mut prefetcher);
             at += n;
         }
         SecondOrder { loss: lane_sum(&loss_lanes), gradient, hessian }
@@ -106,45 +106,45 @@ impl Kernel for Fused<'_> {
 /// Fills `dense` with the transformed and weighted columns of rows `at..at + n`, and adds their dot products with the
 /// residual to `gradient`. Column 0 is the intercept.
 #[inline(always)]
-fn fill<V: Vector>(
-    design: &Design<'_>,
-    affine: Affine<'_>,
+fn fill_dense_columns<V: SimdVector>(
+    design: &DesignMatrix<'_>,
+    affine: AffineTransform<'_>,
     at: usize,
     n: usize,
-    weigh: &Weigh<'_>,
-    dense: &mut [Dense],
+    weights: &ChunkWeights<'_>,
+    dense: &mut [DenseColumn],
     gradient: &mut [f64],
 ) {
     dense[0].as_flattened_mut().fill(1.0);
-    weigh.columns::<V>(&mut dense[..1], &mut gradient[..1]);
+    weights.weight_columns::<V>(&mut dense[..1], &mut gradient[..1]);
     for &(slot, term) in &design.terms {
         let map = |j: usize| (affine.shift[slot + j], affine.scale[slot + j]);
         let first = slot + 1;
         match term {
-            Term::F32(x) => gradient[first] += weigh.numbers::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
-            Term::F64(x) => gradient[first] += weigh.numbers::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
-            Term::Code { codes, slots } => {
+            DesignColumn::F32(x) => gradient[first] += weights.weight_numeric::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
+            DesignColumn::F64(x) => gradient[first] += weights.weight_numeric::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
+            DesignColumn::Code { codes, slots } => {
                 let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                absent(map, dense);
+                fill_implicit_zeros(map, dense);
                 for (i, &code) in codes[at..at + n].iter().enumerate() {
                     if (code as usize) < slots {
                         let (shift, scale) = map(code as usize);
                         dense[code as usize].as_flattened_mut()[i] = (1.0 - shift) * scale;
                     }
                 }
-                weigh.columns::<V>(dense, gradient);
+                weights.weight_columns::<V>(dense, gradient);
             }
-            Term::Sparse { offsets, entries, slots } => {
+            DesignColumn::Sparse { offsets, entries, slots } => {
                 let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                absent(map, dense);
-                present(map, &offsets[at..=at + n], entries, dense);
-                weigh.columns::<V>(dense, gradient);
+                fill_implicit_zeros(map, dense);
+                scatter_entries(map, &offsets[at..=at + n], entries, dense);
+                weights.weight_columns::<V>(dense, gradient);
             }
-            Term::Packed { offsets, entries, slots } => {
+            DesignColumn::Packed { offsets, entries, slots } => {
                 let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                absent(map, dense);
-                present(map, &offsets[at..=at + n], entries, dense);
-                weigh.columns::<V>(dense, gradient);
+                fill_implicit_zeros(map, dense);
+                scatter_entries(map, &offsets[at..=at + n], entries, dense);
+                weights.weight_columns::<V>(dense, gradient);
             }
         }
     }
@@ -152,7 +152,7 @@ fn fill<V: Vector>(
 
 /// Fills each column with the transformed value of 0, which applies to rows without an entry.
 #[inline(always)]
-fn absent(map: impl Fn(usize) -> (f64, f64), dense: &mut [Dense]) {
+fn fill_implicit_zeros(map: impl Fn(usize) -> (f64, f64), dense: &mut [DenseColumn]) {
     for (j, column) in dense.iter_mut().enumerate() {
         let (shift, scale) = map(j);
         column.as_flattened_mut().fill((0.0 - shift) * scale);
@@ -161,7 +161,7 @@ fn absent(map: impl Fn(usize) -> (f64, f64), dense: &mut [Dense]) {
 
 /// Adds the scaled sparse entries to columns prepared by `fill_implicit_zeros`.
 #[inline(always)]
-fn present(map: impl Fn(usize) -> (f64, f64), offsets: &[u32], entries: &[impl Entry], dense: &mut [Dense]) {
+fn scatter_entries(map: impl Fn(usize) -> (f64, f64), offsets: &[u32], entries: &[impl SparseEntry], dense: &mut [DenseColumn]) {
     for (i, ends) in offsets.windows(2).enumerate() {
         for entry in &entries[ends[0] as usize..ends[1] as usize] {
             // Add instead of assigning, because a feature index may occur twice in one row.
@@ -171,17 +171,17 @@ fn present(map: impl Fn(usize) -> (f64, f64), offsets: &[u32], entries: &[impl E
 }
 
 /// The residuals and Hessian weights of the rows of a chunk. Padding rows are 0.
-struct Weigh<'a> {
-    residual: &'a Dense,
+struct ChunkWeights<'a> {
+    residual: &'a DenseColumn,
     /// The square root of each row's second derivative. Scaling the columns by it makes the Hessian a plain Gram
     /// matrix.
-    root: &'a Dense,
+    sqrt_hessian: &'a DenseColumn,
 }
 
-impl Weigh<'_> {
+impl ChunkWeights<'_> {
     /// Adds each column's dot product with the residual to `gradient`, and weights the column in place.
     #[inline(always)]
-    fn columns<V: Vector>(&self, dense: &mut [Dense], gradient: &mut [f64]) {
+    fn weight_columns<V: SimdVector>(&self, dense: &mut [DenseColumn], gradient: &mut [f64]) {
         for (column, gradient) in dense.iter_mut().zip(gradient) {
             let mut lanes = [0.0; LANES];
             for part in 0..V::PARTS {
@@ -189,7 +189,7 @@ impl Weigh<'_> {
                 for b in 0..CHUNK / LANES {
                     let t = V::load(&column[b], part);
                     sum = sum.plus(V::load(&self.residual[b], part).times(t));
-                    t.times(V::load(&self.root[b], part)).store(&mut column[b], part);
+                    t.times(V::load(&self.sqrt_hessian[b], part)).store(&mut column[b], part);
                 }
                 sum.store(&mut lanes, part);
             }
@@ -199,15 +199,15 @@ impl Weigh<'_> {
 
     /// Writes a transformed and weighted numeric column to `out`, and returns its dot product with the residual.
     #[inline(always)]
-    fn numbers<V: Vector, T: Number>(&self, x: &[T], (shift, scale): (f64, f64), out: &mut Dense) -> f64 {
+    fn weight_numeric<V: SimdVector, T: ColumnFloat>(&self, x: &[T], (shift, scale): (f64, f64), out: &mut DenseColumn) -> f64 {
         let (blocks, tail) = x.as_chunks::<LANES>();
-        let (by, times) = (V::splat(shift), V::splat(scale));
-        let mut sums = [V::splat(0.0); MOST_PARTS];
+        let (shift_vector, scale_vector) = (V::splat(shift), V::splat(scale));
+        let mut sums = [V::splat(0.0); MAX_PARTS];
         for (b, x) in blocks.iter().enumerate() {
             for part in 0..V::PARTS {
-                let t = T::load::<V>(x, part).minus(by).times(times);
+                let t = T::load::<V>(x, part).minus(shift_vector).times(scale_vector);
                 sums[part] = sums[part].plus(V::load(&self.residual[b], part).times(t));
-                t.times(V::load(&self.root[b], part)).store(&mut out[b], part);
+                t.times(V::load(&self.sqrt_hessian[b], part)).store(&mut out[b], part);
             }
         }
         let mut lanes = [0.0; LANES];
@@ -217,9 +217,9 @@ impl Weigh<'_> {
         if blocks.len() < CHUNK / LANES {
             out[blocks.len()..].as_flattened_mut().fill(0.0);
             for (l, x) in tail.iter().enumerate() {
-                let t = (x.number() - shift) * scale;
+                let t = (x.as_f64() - shift) * scale;
                 lanes[l] += self.residual[blocks.len()][l] * t;
-                out[blocks.len()][l] = t * self.root[blocks.len()][l];
+                out[blocks.len()][l] = t * self.sqrt_hessian[blocks.len()][l];
             }
         }
         lane_sum(&lanes)
@@ -228,7 +228,7 @@ impl Weigh<'_> {
 
 /// Adds the chunk's column products to the packed upper triangle, while prefetching the next chunk.
 #[inline(always)]
-fn triangle<V: Vector>(dense: &[Dense], out: &mut [f64], ahead: &mut Ahead) {
+fn accumulate_triangle<V: SimdVector>(dense: &[DenseColumn], out: &mut [f64], prefetcher: &mut ColumnPrefetcher) {
     let mut rest = out;
     let mut first = 0;
     while first < dense.len() {
@@ -237,14 +237,14 @@ fn triangle<V: Vector>(dense: &[Dense], out: &mut [f64], ahead: &mut Ahead) {
         let (a, after) = rest.split_at_mut(columns.len());
         rest = after;
         if columns.len() < BAND {
-            band::<V, 1>(columns, [a], ahead);
+            accumulate_band::<V, 1>(columns, [a], prefetcher);
             first += 1;
         } else {
             let (b, after) = rest.split_at_mut(columns.len() - 1);
             let (c, after) = after.split_at_mut(columns.len() - 2);
             let (d, after) = after.split_at_mut(columns.len() - 3);
             rest = after;
-            band::<V, BAND>(columns, [a, b, c, d], ahead);
+            accumulate_band::<V, BAND>(columns, [a, b, c, d], prefetcher);
             first += BAND;
         }
     }
@@ -252,27 +252,31 @@ fn triangle<V: Vector>(dense: &[Dense], out: &mut [f64], ahead: &mut Ahead) {
 
 /// Adds the dot products of each of the first `R` columns with itself and all later columns to `out`.
 #[inline(always)]
-fn band<V: Vector, const R: usize>(columns: &[Dense], mut out: [&mut [f64]; R], ahead: &mut Ahead) {
+fn accumulate_band<V: SimdVector, const R: usize>(
+    columns: &[DenseColumn],
+    mut out: [&mut [f64]; R],
+    prefetcher: &mut ColumnPrefetcher,
+) {
     let mut c = 0;
     while c < columns.len() {
-        ahead.ask();
+        prefetcher.prefetch_next();
         // Use fewer rows at the corner, where half of a tile would be below the diagonal. Elsewhere, use as many
         // columns as there are registers for their accumulators.
         c += match columns.len() - c {
             2.. if R == BAND && c == 0 => {
-                add(tile::<V, 2, 2>(columns, columns), c, &mut out);
+                add_tile(multiply_tile::<V, 2, 2>(columns, columns), c, &mut out);
                 2
             }
             4.. if V::PARTS <= 2 || R == 1 => {
-                add(tile::<V, R, 4>(columns, &columns[c..]), c, &mut out);
+                add_tile(multiply_tile::<V, R, 4>(columns, &columns[c..]), c, &mut out);
                 4
             }
             2.. => {
-                add(tile::<V, R, 2>(columns, &columns[c..]), c, &mut out);
+                add_tile(multiply_tile::<V, R, 2>(columns, &columns[c..]), c, &mut out);
                 2
             }
             _ => {
-                add(tile::<V, R, 1>(columns, &columns[c..]), c, &mut out);
+                add_tile(multiply_tile::<V, R, 1>(columns, &columns[c..]), c, &mut out);
                 1
             }
         };
@@ -282,7 +286,10 @@ fn band<V: Vector, const R: usize>(columns: &[Dense], mut out: [&mut [f64]; R], 
 /// Returns the lane sums of the dot products of `R` columns with `C` other columns. Each load is reused for several
 /// sums, and the independent dependency chains hide the latency of addition.
 #[inline(always)]
-fn tile<V: Vector, const R: usize, const C: usize>(rows: &[Dense], columns: &[Dense]) -> [[[f64; LANES]; C]; R] {
+fn multiply_tile<V: SimdVector, const R: usize, const C: usize>(
+    rows: &[DenseColumn],
+    columns: &[DenseColumn],
+) -> [[[f64; LANES]; C]; R] {
     let (rows, columns) = (&rows[..R], &columns[..C]);
     let mut lanes = [[[0.0; LANES]; C]; R];
     for part in 0..V::PARTS {
@@ -310,7 +317,7 @@ fn tile<V: Vector, const R: usize, const C: usize>(rows: &[Dense], columns: &[De
 
 /// Adds the sums of a tile whose first column is `first` to `out`, skipping elements below the diagonal.
 #[inline(always)]
-fn add<const R: usize, const C: usize>(lanes: [[[f64; LANES]; C]; R], first: usize, out: &mut [&mut [f64]]) {
+fn add_tile<const R: usize, const C: usize>(lanes: [[[f64; LANES]; C]; R], first: usize, out: &mut [&mut [f64]]) {
     for r in 0..R {
         for c in 0..C {
             if first + c >= r {
@@ -325,41 +332,46 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::kernels::gradient;
-    use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
+    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     /// Builds nine `f32` columns, three `f64` columns and a categorical column, which exercises sweeps of every width.
-    fn data(rows: usize) -> (Schema, EncodedShard) {
+    fn data(rows: usize) -> (EncodedSchema, EncodedShard) {
         let value = |i: usize, j: usize| ((i * 7_919 + j * 104_729 + i * j) % 1_009) as f64 / 500.0 - 1.0;
         let mut features = Vec::new();
         let mut columns = Vec::new();
         for j in 0..12 {
-            features.push(Feature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } });
+            features.push(EncodedFeature { name: format!("x{j}"), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } });
             columns.push(match j {
-                2 | 10 | 11 => Column::F64((0..rows).map(|i| value(i, j)).collect()),
-                _ => Column::F32((0..rows).map(|i| value(i, j) as f32).collect()),
+                2 | 10 | 11 => EncodedColumn::F64((0..rows).map(|i| value(i, j)).collect()),
+                _ => EncodedColumn::F32((0..rows).map(|i| value(i, j) as f32).collect()),
             });
         }
-        features.push(Feature { name: "c".into(), kind: FeatureKind::Slots { names: vec!["a".into(), "b".into()] } });
-        columns.push(Column::Code((0..rows).map(|i| (i * 5 / 3 % 3) as u32).collect()));
+        features.push(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names: vec!["a".into(), "b".into()] } });
+        columns.push(EncodedColumn::Code((0..rows).map(|i| (i * 5 / 3 % 3) as u32).collect()));
         let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
-        (Schema { features, classes: Vec::new() }, shard)
+        (EncodedSchema { features, classes: Vec::new() }, shard)
     }
 
     /// Returns row `i` of the design matrix in dense form.
     fn row(shard: &EncodedShard, i: usize) -> Vec<f64> {
         let mut out: Vec<f64> = shard.columns.iter().filter_map(|c| c.number(i)).collect();
-        if let Column::Code(codes) = shard.columns.last().unwrap() {
+        if let EncodedColumn::Code(codes) = shard.columns.last().unwrap() {
             out.extend([f64::from(codes[i] == 0), f64::from(codes[i] == 1)]);
         }
         out
     }
 
-    fn close(found: f64, expected: f64, what: &str) {
+    fn assert_close(found: f64, expected: f64, what: &str) {
         assert!((found - expected).abs() <= 1e-11 * (1.0 + expected.abs()), "{what}: {found}, expected {expected}");
     }
 
     /// Computes the loss, gradient and Hessian directly from their definitions, for the columns `[1, t]`.
-    fn expected(shard: &EncodedShard, linear: Linear<'_>, affine: Affine<'_>, rows: Rows<'_>) -> (f64, Vec<f64>, Vec<f64>) {
+    fn expected(
+        shard: &EncodedShard,
+        linear: LinearPredictor<'_>,
+        affine: AffineTransform<'_>,
+        rows: RowTargets<'_>,
+    ) -> (f64, Vec<f64>, Vec<f64>) {
         let width = affine.shift.len() + 1;
         let (mut loss, mut gradient, mut hessian) = (0.0, vec![0.0; width], Vec::new());
         let mut full = vec![0.0; width * width];
@@ -386,35 +398,35 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_those_of_the_definition_at_every_length_and_level() {
+    fn kernels_match_reference_for_all_lengths_and_instruction_sets() {
         for rows in [1, 15, 16, 17, 511, 512, 513, 1_024, 1_040, 1_555] {
             let (schema, shard) = data(rows);
-            let design = Design::new(&schema, &shard, 0..rows).unwrap();
+            let design = DesignMatrix::new(&schema, &shard, 0..rows).unwrap();
             let target: Vec<f64> = (0..rows).map(|i| f64::from(i % 3 == 0)).collect();
             let weight: Vec<f64> = (0..rows).map(|i| (i % 5) as f64 * 0.5).collect();
             let offset: Vec<f64> = (0..rows).map(|i| (i % 7) as f64 * 0.1).collect();
-            let known = Rows { target: &target, weight: Some(&weight), offset: Some(&offset), class_weight: None };
+            let targets = RowTargets { target: &target, weight: Some(&weight), offset: Some(&offset), class_weight: None };
             let beta: Vec<f64> = (0..14).map(|j| 0.4 - 0.07 * j as f64).collect();
             let shift: Vec<f64> = (0..14).map(|j| if j < 12 { 0.03 * j as f64 } else { 0.0 }).collect();
             let scale: Vec<f64> = (0..14).map(|j| 1.0 + 0.1 * j as f64).collect();
-            let linear = Linear { intercept: -0.2, shift: &shift, weight: &beta };
-            let affine = Affine { shift: &shift, scale: &scale };
-            let (loss, slopes, hessian) = expected(&shard, linear, affine, known);
-            let first = Level::available()[0];
-            for level in Level::available() {
+            let linear = LinearPredictor { intercept: -0.2, shift: &shift, weight: &beta };
+            let affine = AffineTransform { shift: &shift, scale: &scale };
+            let (loss, expected_gradient, hessian) = expected(&shard, linear, affine, targets);
+            let first = SimdLevel::available()[0];
+            for level in SimdLevel::available() {
                 let what = format!("{rows} rows, {}", level.name());
-                let g = gradient(level, Loss::Logistic, &design, linear, known);
-                let s = second_order(level, Loss::Logistic, &design, linear, affine, known);
-                close(g.loss, loss, &what);
-                close(g.residual, slopes[0], &what);
+                let g = gradient(level, GlmLoss::Logistic, &design, linear, targets);
+                let s = second_order(level, GlmLoss::Logistic, &design, linear, affine, targets);
+                assert_close(g.loss, loss, &what);
+                assert_close(g.residual, expected_gradient[0], &what);
                 for (j, sum) in g.sums.iter().enumerate() {
-                    close(sum * scale[j], slopes[j + 1], &what);
+                    assert_close(sum * scale[j], expected_gradient[j + 1], &what);
                 }
-                close(s.loss, loss, &what);
-                let pairs = s.gradient.iter().zip(&slopes).chain(s.hessian.iter().zip(&hessian));
-                pairs.for_each(|(found, expected)| close(*found, *expected, &what));
-                assert_eq!(g, gradient(first, Loss::Logistic, &design, linear, known), "{what}");
-                assert_eq!(s, second_order(first, Loss::Logistic, &design, linear, affine, known), "{what}");
+                assert_close(s.loss, loss, &what);
+                let pairs = s.gradient.iter().zip(&expected_gradient).chain(s.hessian.iter().zip(&hessian));
+                pairs.for_each(|(found, expected)| assert_close(*found, *expected, &what));
+                assert_eq!(g, gradient(first, GlmLoss::Logistic, &design, linear, targets), "{what}");
+                assert_eq!(s, second_order(first, GlmLoss::Logistic, &design, linear, affine, targets), "{what}");
             }
         }
     }

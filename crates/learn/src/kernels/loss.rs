@@ -3,14 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::sweep::Ahead;
-use super::{LANES, Rows};
+use super::sweep::ColumnPrefetcher;
+use super::{LANES, RowTargets};
 use crate::math;
 
 /// Loss of a generalized linear model as a function of margin f and target y.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Loss {
+pub enum GlmLoss {
     /// (f − y)² / 2.
     Squared,
     /// ln(1 + e^f) − y f for y in {0, 1}.
@@ -18,11 +18,11 @@ pub enum Loss {
 }
 
 /// The input and output buffers for evaluating the loss on a chunk of rows.
-pub(super) struct Linked<'a> {
+pub(super) struct LossBuffers<'a> {
     /// Holds the margins on input. On output, holds the residuals: the sample weight times the gradient of the loss.
     pub margin: &'a mut [f64],
     /// Receives the sample weight times the Hessian of the loss, if requested.
-    pub curvature: &'a mut [f64],
+    pub hessian: &'a mut [f64],
     /// Lane sums of the weighted loss.
     pub loss: &'a mut [f64; LANES],
     /// Lane sums of the residuals.
@@ -32,24 +32,30 @@ pub(super) struct Linked<'a> {
 /// Replaces the margins of the rows starting at `at` with residuals, while prefetching the next rows. Also writes the
 /// Hessians if `CURVATURE` is set.
 #[inline(always)]
-pub(super) fn link<const CURVATURE: bool>(loss: Loss, rows: &Rows<'_>, at: usize, ahead: &mut Ahead, out: Linked<'_>) {
+pub(super) fn evaluate_loss<const CURVATURE: bool>(
+    loss: GlmLoss,
+    rows: &RowTargets<'_>,
+    at: usize,
+    prefetcher: &mut ColumnPrefetcher,
+    out: LossBuffers<'_>,
+) {
     match loss {
-        Loss::Squared => chunk::<Squared, CURVATURE>(rows, at, ahead, out),
-        Loss::Logistic => chunk::<Logistic, CURVATURE>(rows, at, ahead, out),
+        GlmLoss::Squared => evaluate_chunk::<Squared, CURVATURE>(rows, at, prefetcher, out),
+        GlmLoss::Logistic => evaluate_chunk::<Logistic, CURVATURE>(rows, at, prefetcher, out),
     }
 }
 
 /// A loss function of a single row.
-trait Row {
+trait PointwiseLoss {
     /// Returns the unweighted (gradient, Hessian, loss).
-    fn row(margin: f64, y: f64) -> (f64, f64, f64);
+    fn evaluate(margin: f64, y: f64) -> (f64, f64, f64);
 }
 
 struct Squared;
 
-impl Row for Squared {
+impl PointwiseLoss for Squared {
     #[inline(always)]
-    fn row(margin: f64, y: f64) -> (f64, f64, f64) {
+    fn evaluate(margin: f64, y: f64) -> (f64, f64, f64) {
         let d = margin - y;
         (d, 1.0, 0.5 * (d * d))
     }
@@ -57,32 +63,37 @@ impl Row for Squared {
 
 struct Logistic;
 
-impl Row for Logistic {
+impl PointwiseLoss for Logistic {
     #[inline(always)]
-    fn row(margin: f64, y: f64) -> (f64, f64, f64) {
+    fn evaluate(margin: f64, y: f64) -> (f64, f64, f64) {
         // With s as the margin of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s), which avoids
         // cancellation. Flipping the sign bit avoids a branch.
         let sign = if y > 0.5 { math::SIGN } else { 0 };
         let l = math::logistic(f64::from_bits(margin.to_bits() ^ sign));
-        (f64::from_bits(l.sigmoid.to_bits() ^ sign), l.slope, l.softplus)
+        (f64::from_bits(l.sigmoid.to_bits() ^ sign), l.derivative, l.softplus)
     }
 }
 
 #[inline(always)]
-fn chunk<R: Row, const CURVATURE: bool>(rows: &Rows<'_>, at: usize, ahead: &mut Ahead, out: Linked<'_>) {
+fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
+    rows: &RowTargets<'_>,
+    at: usize,
+    prefetcher: &mut ColumnPrefetcher,
+    out: LossBuffers<'_>,
+) {
     let n = out.margin.len();
     let (y, y_tail) = rows.target[at..at + n].as_chunks::<LANES>();
     let weight = rows.weight.map(|w| w[at..at + n].as_chunks::<LANES>());
     let (margin, margin_tail) = out.margin.as_chunks_mut::<LANES>();
-    let (curvature, curvature_tail) = out.curvature.as_chunks_mut::<LANES>();
+    let (curvature, hessian_tail) = out.hessian.as_chunks_mut::<LANES>();
     for (b, (y, margin)) in y.iter().zip(margin).enumerate() {
         let mut weights = weight.map_or([1.0; LANES], |(blocks, _)| blocks[b]);
-        by_class(rows, y, &mut weights);
-        let c = block::<R>(y, &weights, margin, out.loss, out.total);
+        apply_class_weights(rows, y, &mut weights);
+        let c = evaluate_block::<R>(y, &weights, margin, out.loss, out.total);
         if CURVATURE {
             curvature[b] = c;
         }
-        ahead.ask();
+        prefetcher.prefetch_next();
     }
     if !y_tail.is_empty() {
         // Pad the last block with rows of weight 0.
@@ -93,18 +104,18 @@ fn chunk<R: Row, const CURVATURE: bool>(rows: &Rows<'_>, at: usize, ahead: &mut 
         if let Some((_, tail)) = weight {
             weights[..n].copy_from_slice(tail);
         }
-        by_class(rows, &y, &mut weights);
+        apply_class_weights(rows, &y, &mut weights);
         margin[..n].copy_from_slice(margin_tail);
-        let c = block::<R>(&y, &weights, &mut margin, out.loss, out.total);
+        let c = evaluate_block::<R>(&y, &weights, &mut margin, out.loss, out.total);
         margin_tail.copy_from_slice(&margin[..n]);
         if CURVATURE {
-            curvature_tail.copy_from_slice(&c[..n]);
+            hessian_tail.copy_from_slice(&c[..n]);
         }
     }
 }
 
 #[inline(always)]
-fn by_class(rows: &Rows<'_>, y: &[f64; LANES], weights: &mut [f64; LANES]) {
+fn apply_class_weights(rows: &RowTargets<'_>, y: &[f64; LANES], weights: &mut [f64; LANES]) {
     if let Some([negative, positive]) = rows.class_weight {
         for l in 0..LANES {
             weights[l] *= if y[l] > 0.5 { positive } else { negative };
@@ -114,19 +125,19 @@ fn by_class(rows: &Rows<'_>, y: &[f64; LANES], weights: &mut [f64; LANES]) {
 
 /// Replaces the margins of a block with residuals, adds to the lane sums, and returns the weighted Hessians.
 #[inline(always)]
-fn block<R: Row>(
+fn evaluate_block<R: PointwiseLoss>(
     y: &[f64; LANES],
     weight: &[f64; LANES],
     margin: &mut [f64; LANES],
     loss: &mut [f64; LANES],
     total: &mut [f64; LANES],
 ) -> [f64; LANES] {
-    let (mut residual, mut curvature, mut value) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
+    let (mut residual, mut hessian, mut value) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
     for l in 0..LANES {
-        let (slope, second, one) = R::row(margin[l], y[l]);
-        residual[l] = weight[l] * slope;
-        curvature[l] = weight[l] * second;
-        value[l] = weight[l] * one;
+        let (row_gradient, row_hessian, row_loss) = R::evaluate(margin[l], y[l]);
+        residual[l] = weight[l] * row_gradient;
+        hessian[l] = weight[l] * row_hessian;
+        value[l] = weight[l] * row_loss;
     }
     *margin = residual;
     for l in 0..LANES {
@@ -135,5 +146,5 @@ fn block<R: Row>(
     for l in 0..LANES {
         total[l] += residual[l];
     }
-    curvature
+    hessian
 }

@@ -4,17 +4,17 @@
 //! the instruction set. Training and scoring use the same function.
 
 use super::CHUNK;
-use super::accumulate::{Sums, ask, later};
-use super::design::Design;
-use super::level::{Kernel, Level, Vector};
-use super::sweep::Sweep;
-use crate::entry::Entry;
+use super::accumulate::{FeatureAccumulators, prefetch_entry, prefetch_window};
+use super::design::DesignMatrix;
+use super::simd::{SimdKernel, SimdLevel, SimdVector};
+use super::sweep::ColumnSweep;
+use crate::sparse_entry::SparseEntry;
 
 /// A linear function of the stored columns: `intercept + Σ (x_j − shift_j) · weight_j`.
 ///
 /// Categorical and sparse features are not shifted; their shift must be folded into the intercept.
 #[derive(Debug, Clone, Copy)]
-pub struct Linear<'a> {
+pub struct LinearPredictor<'a> {
     /// Added to every row first.
     pub intercept: f64,
     /// The value subtracted from each feature. It is 0 for features that are not numeric columns.
@@ -27,30 +27,36 @@ pub struct Linear<'a> {
 ///
 /// # Panics
 /// Panics if the dimensions of `out`, `offset` or `linear` do not match `design`.
-pub fn margins(level: Level, design: &Design<'_>, linear: Linear<'_>, offset: Option<&[f64]>, out: &mut [f64]) {
+pub fn margins(
+    level: SimdLevel,
+    design: &DesignMatrix<'_>,
+    linear: LinearPredictor<'_>,
+    offset: Option<&[f64]>,
+    out: &mut [f64],
+) {
     assert_eq!(out.len(), design.rows, "expected one margin per row");
     assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
     assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
-    level.run(Margins { design, linear, offset, out });
+    level.run(MarginKernel { design, linear, offset, out });
 }
 
-struct Margins<'a> {
-    design: &'a Design<'a>,
-    linear: Linear<'a>,
+struct MarginKernel<'a> {
+    design: &'a DesignMatrix<'a>,
+    linear: LinearPredictor<'a>,
     offset: Option<&'a [f64]>,
     out: &'a mut [f64],
 }
 
-impl Kernel for Margins<'_> {
+impl SimdKernel for MarginKernel<'_> {
     type Output = ();
 
     #[inline(always)]
-    fn run<V: Vector>(self) {
+    fn run<V: SimdVector>(self) {
         let rows = self.out.len();
         let mut at = 0;
         while at < rows {
             let end = rows.min(at + CHUNK);
-            chunk::<V>(self.design, &self.linear, self.offset, at, &mut self.out[at..end]);
+            chunk_margins::<V>(self.design, &self.linear, self.offset, at, &mut self.out[at..end]);
             at = end;
         }
     }
@@ -58,14 +64,24 @@ impl Kernel for Margins<'_> {
 
 /// Computes the margins of rows `at..at + out.len()`.
 #[inline(always)]
-pub(super) fn chunk<V: Vector>(design: &Design<'_>, linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
-    begin(linear, offset, at, out);
-    Sweep { design, linear, next: at, last: 0 }.run::<V, true, false>(out, &[], &mut Sums::none());
+pub(super) fn chunk_margins<V: SimdVector>(
+    design: &DesignMatrix<'_>,
+    linear: &LinearPredictor<'_>,
+    offset: Option<&[f64]>,
+    at: usize,
+    out: &mut [f64],
+) {
+    init_margins(linear, offset, at, out);
+    ColumnSweep { design, linear, margin_start: at, residual_start: 0 }.run::<V, true, false>(
+        out,
+        &[],
+        &mut FeatureAccumulators::empty(),
+    );
 }
 
 /// Initializes the margins to the intercept plus the offset.
 #[inline(always)]
-pub(super) fn begin(linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
+pub(super) fn init_margins(linear: &LinearPredictor<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
     match offset {
         Some(offset) => {
             for (o, f) in out.iter_mut().zip(&offset[at..]) {
@@ -78,7 +94,7 @@ pub(super) fn begin(linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out:
 
 /// Adds the weight of each row's category to its margin, starting at row `at`.
 #[inline(always)]
-pub(super) fn coded(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) {
+pub(super) fn add_categorical(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) {
     for (o, &code) in out.iter_mut().zip(&codes[at..]) {
         *o += weights.get(code as usize).copied().unwrap_or(0.0);
     }
@@ -86,12 +102,12 @@ pub(super) fn coded(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) 
 
 /// Adds the dot product of each sparse row with `weights` to its margin, starting at row `at`.
 #[inline(always)]
-pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], weights: &[f64], at: usize, out: &mut [f64]) {
-    let later = later(entries, weights.len());
+pub(super) fn add_sparse(offsets: &[u32], entries: &[impl SparseEntry], weights: &[f64], at: usize, out: &mut [f64]) {
+    let later = prefetch_window(entries, weights.len());
     for (o, ends) in out.iter_mut().zip(offsets[at..].windows(2)) {
         let (first, mut margin) = (ends[0] as usize, *o);
         for (i, entry) in entries[first..ends[1] as usize].iter().enumerate() {
-            ask(later, first + i, weights);
+            prefetch_entry(later, first + i, weights);
             margin += entry.value() * weights[entry.slot()];
         }
         *o = margin;

@@ -13,35 +13,35 @@ use std::ops::{Deref, DerefMut};
 
 mod accumulate;
 pub mod design;
-pub(crate) mod each;
+pub(crate) mod elementwise;
 pub mod gemm;
 pub mod gradient;
 pub mod gram;
-pub mod level;
+pub mod logistic_f32;
 pub mod loss;
 pub mod margins;
-pub mod rough;
 pub mod self_test;
+pub mod simd;
 pub mod softmax;
-pub mod survey;
+pub mod statistics;
 mod sweep;
 
-pub use design::{Design, Term};
-pub use gradient::{Gradient, gradient};
-pub use gram::{Affine, SecondOrder, second_order};
-pub use level::{Level, Vector};
-pub use loss::Loss;
-pub use margins::{Linear, margins};
+pub use design::{DesignColumn, DesignMatrix};
+pub use gradient::{LossGradient, gradient};
+pub use gram::{AffineTransform, SecondOrder, second_order};
+pub use loss::GlmLoss;
+pub use margins::{LinearPredictor, margins};
 pub use self_test::{self_test, self_test_at};
+pub use simd::{SimdLevel, SimdVector};
 pub use softmax::softmax;
-pub use survey::{Moments, SparseSums, Survey, survey};
+pub use statistics::{DesignStatistics, FeatureMoments, SparseSums, compute_statistics};
 
 /// The number of rows that a kernel processes at a time. It is small enough for a block of columns to stay in cache.
 pub const CHUNK: usize = 512;
 /// The number of logical lanes in a sum over rows.
 pub const LANES: usize = 16;
 /// The maximum number of SIMD registers needed to hold one value per lane.
-const MOST_PARTS: usize = LANES / 2;
+const MAX_PARTS: usize = LANES / 2;
 
 /// One value for each row of a chunk. It is aligned so that no SIMD load straddles two cache lines.
 #[derive(Clone, Copy)]
@@ -70,7 +70,7 @@ impl DerefMut for Chunk {
 
 /// The per-row targets, weights and offsets that accompany a design matrix.
 #[derive(Debug, Clone, Copy)]
-pub struct Rows<'a> {
+pub struct RowTargets<'a> {
     /// The target values.
     pub target: &'a [f64],
     /// Sample weights. `None` means that all are 1.
@@ -81,53 +81,53 @@ pub struct Rows<'a> {
     pub class_weight: Option<[f64; 2]>,
 }
 
-impl Rows<'_> {
-    fn check(&self, design: &Design<'_>) {
+impl RowTargets<'_> {
+    fn assert_lengths(&self, design: &DesignMatrix<'_>) {
         let lengths = [Some(self.target), self.weight, self.offset].map(|x| x.map_or(design.rows, <[f64]>::len));
         assert_eq!(lengths, [design.rows; 3], "expected one value per row");
     }
 }
 
 /// The element type of a numeric column: `f32` or `f64`.
-pub(crate) trait Number: Copy {
+pub(crate) trait ColumnFloat: Copy {
     /// Converts the value to `f64`.
-    fn number(self) -> f64;
+    fn as_f64(self) -> f64;
     /// Loads register `part` of a block of lanes.
-    fn load<V: Vector>(block: &[Self; LANES], part: usize) -> V;
+    fn load<V: SimdVector>(block: &[Self; LANES], part: usize) -> V;
     /// Returns the column's values if it has this element type.
-    fn of<'a>(term: &Term<'a>) -> Option<&'a [Self]>;
+    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]>;
 }
 
-impl Number for f32 {
+impl ColumnFloat for f32 {
     #[inline(always)]
-    fn load<V: Vector>(block: &[Self; LANES], part: usize) -> V {
+    fn load<V: SimdVector>(block: &[Self; LANES], part: usize) -> V {
         V::load_f32(block, part)
     }
 
     #[inline(always)]
-    fn of<'a>(term: &Term<'a>) -> Option<&'a [Self]> {
-        if let Term::F32(x) = *term { Some(x) } else { None }
+    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]> {
+        if let DesignColumn::F32(x) = *term { Some(x) } else { None }
     }
 
     #[inline(always)]
-    fn number(self) -> f64 {
+    fn as_f64(self) -> f64 {
         f64::from(self)
     }
 }
 
-impl Number for f64 {
+impl ColumnFloat for f64 {
     #[inline(always)]
-    fn load<V: Vector>(block: &[Self; LANES], part: usize) -> V {
+    fn load<V: SimdVector>(block: &[Self; LANES], part: usize) -> V {
         V::load(block, part)
     }
 
     #[inline(always)]
-    fn of<'a>(term: &Term<'a>) -> Option<&'a [Self]> {
-        if let Term::F64(x) = *term { Some(x) } else { None }
+    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]> {
+        if let DesignColumn::F64(x) = *term { Some(x) } else { None }
     }
 
     #[inline(always)]
-    fn number(self) -> f64 {
+    fn as_f64(self) -> f64 {
         self
     }
 }

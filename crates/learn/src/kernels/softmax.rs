@@ -3,29 +3,29 @@
 //! A row's loss is −ln(e^f_y / Σ e^f). Each tile of rows is widened and shifted once for all classes, and stays in the
 //! L1 cache between the forward and backward passes.
 
-use super::design::{Design, Term};
-use super::level::{Kernel, Level, Vector};
-use super::margins::Linear;
-use super::{LANES, Number, accumulate, lane_sum, margins};
+use super::design::{DesignColumn, DesignMatrix};
+use super::margins::LinearPredictor;
+use super::simd::{SimdKernel, SimdLevel, SimdVector};
+use super::{ColumnFloat, LANES, accumulate, lane_sum, margins};
 use crate::math;
 
 /// The number of lane blocks per tile.
-const BLOCKS: usize = 8;
+const TILE_BLOCKS: usize = 8;
 /// The maximum number of classes whose accumulators are held in registers at once.
-const MOST: usize = 4;
+const MAX_CLASS_GROUP: usize = 4;
 
 /// One value for each row of a tile. It is aligned so that no SIMD load straddles two cache lines.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
-struct Rows([[f64; LANES]; BLOCKS]);
+struct RowTile([[f64; LANES]; TILE_BLOCKS]);
 
-impl Rows {
-    const ZERO: Self = Self([[0.0; LANES]; BLOCKS]);
+impl RowTile {
+    const ZERO: Self = Self([[0.0; LANES]; TILE_BLOCKS]);
 }
 
 /// The softmax loss and gradient, summed over the rows of a shard.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Softmax {
+pub struct SoftmaxGradient {
     /// Σ weight.
     pub weight: f64,
     /// Σ weight · loss.
@@ -44,87 +44,93 @@ pub struct Softmax {
 /// # Panics
 /// Panics if the dimensions do not match or the functions have different shifts.
 pub fn softmax(
-    level: Level,
-    design: &Design<'_>,
-    functions: &[Linear<'_>],
+    level: SimdLevel,
+    design: &DesignMatrix<'_>,
+    functions: &[LinearPredictor<'_>],
     target: &[f64],
     weight: Option<&[f64]>,
     class_weight: &[f64],
-    one_of: usize,
-) -> Softmax {
+    tile_stride: usize,
+) -> SoftmaxGradient {
     assert!(target.len() == design.rows && weight.is_none_or(|weight| weight.len() == design.rows), "expected one value per row");
-    assert!(functions.iter().all(|f| [f.weight.len(), f.shift.len()] == [design.width; 2]), "expected one weight and one shift per feature");
+    assert!(
+        functions.iter().all(|f| [f.weight.len(), f.shift.len()] == [design.width; 2]),
+        "expected one weight and one shift per feature"
+    );
     assert!(functions.windows(2).all(|pair| pair[0].shift == pair[1].shift), "all classes must use the same shifts");
     assert_eq!(functions.len(), class_weight.len(), "expected one class weight per class");
-    level.run(Classes { design, functions, target, weight, class_weight, one_of })
+    level.run(SoftmaxKernel { design, functions, target, weight, class_weight, tile_stride })
 }
 
-struct Classes<'a> {
-    design: &'a Design<'a>,
-    functions: &'a [Linear<'a>],
+struct SoftmaxKernel<'a> {
+    design: &'a DesignMatrix<'a>,
+    functions: &'a [LinearPredictor<'a>],
     target: &'a [f64],
     weight: Option<&'a [f64]>,
     class_weight: &'a [f64],
-    one_of: usize,
+    tile_stride: usize,
 }
 
-impl Kernel for Classes<'_> {
-    type Output = Softmax;
+impl SimdKernel for SoftmaxKernel<'_> {
+    type Output = SoftmaxGradient;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Softmax {
+    fn run<V: SimdVector>(self) -> SoftmaxGradient {
         // Use groups of similar size to minimize the padding in the last group.
-        match self.functions.len().div_ceil(self.functions.len().div_ceil(MOST).max(1)) {
-            0 | 1 => self.grouped::<V, 1>(),
-            2 => self.grouped::<V, 2>(),
-            3 => self.grouped::<V, 3>(),
-            _ => self.grouped::<V, MOST>(),
+        match self.functions.len().div_ceil(self.functions.len().div_ceil(MAX_CLASS_GROUP).max(1)) {
+            0 | 1 => self.run_grouped::<V, 1>(),
+            2 => self.run_grouped::<V, 2>(),
+            3 => self.run_grouped::<V, 3>(),
+            _ => self.run_grouped::<V, MAX_CLASS_GROUP>(),
         }
     }
 }
 
-impl Classes<'_> {
+impl SoftmaxKernel<'_> {
     #[inline(always)]
-    fn grouped<V: Vector, const G: usize>(self) -> Softmax {
-        let Self { design, functions, target, weight, class_weight, one_of } = self;
+    fn run_grouped<V: SimdVector, const G: usize>(self) -> SoftmaxGradient {
+        let Self { design, functions, target, weight, class_weight, tile_stride } = self;
         let (classes, groups) = (functions.len(), functions.len().div_ceil(G));
-        let is_number = |term: &Term<'_>| matches!(term, Term::F32(_) | Term::F64(_));
-        let numbers: Vec<_> = design.terms.iter().filter(|(_, term)| is_number(term)).collect();
+        let is_number = |term: &DesignColumn<'_>| matches!(term, DesignColumn::F32(_) | DesignColumn::F64(_));
+        let numeric: Vec<_> = design.terms.iter().filter(|(_, term)| is_number(term)).collect();
         let others: Vec<_> = design.terms.iter().filter(|(_, term)| !is_number(term)).collect();
         // Arrange the coefficients by class group and feature. Padding classes get a coefficient of 0.
-        let of = |class: usize, slot: usize| functions.get(class).map_or(0.0, |f| f.weight[slot]);
-        let of_group = |group: usize| numbers.iter().map(move |(slot, _)| std::array::from_fn(|g| of(group * G + g, *slot)));
-        let weights: Vec<[f64; G]> = (0..groups).flat_map(of_group).collect();
-        let mut x = vec![Rows::ZERO; numbers.len()];
-        let mut margin = vec![Rows::ZERO; groups * G];
-        let mut sums = vec![[[0.0; LANES]; G]; groups * numbers.len()];
+        let coefficient = |class: usize, slot: usize| functions.get(class).map_or(0.0, |f| f.weight[slot]);
+        let group_coefficients =
+            |group: usize| numeric.iter().map(move |(slot, _)| std::array::from_fn(|g| coefficient(group * G + g, *slot)));
+        let weights: Vec<[f64; G]> = (0..groups).flat_map(group_coefficients).collect();
+        let mut x = vec![RowTile::ZERO; numeric.len()];
+        let mut margin = vec![RowTile::ZERO; groups * G];
+        let mut sums = vec![[[0.0; LANES]; G]; groups * numeric.len()];
         let mut slots = vec![vec![0.0; design.width]; classes];
-        let (mut seen, mut loss, mut totals) = ([0.0; LANES], [0.0; LANES], vec![[0.0; LANES]; classes]);
-        for at in (0..design.rows).step_by(one_of * BLOCKS * LANES) {
-            let n = (BLOCKS * LANES).min(design.rows - at);
+        let (mut total_weight, mut loss, mut totals) = ([0.0; LANES], [0.0; LANES], vec![[0.0; LANES]; classes]);
+        for at in (0..design.rows).step_by(tile_stride * TILE_BLOCKS * LANES) {
+            let n = (TILE_BLOCKS * LANES).min(design.rows - at);
             let blocks = n.div_ceil(LANES);
-            for ((slot, term), x) in numbers.iter().zip(&mut x) {
+            for ((slot, term), x) in numeric.iter().zip(&mut x) {
                 let (x, shift) = (&mut x.0.as_flattened_mut()[..n], functions.first().map_or(0.0, |f| f.shift[*slot]));
                 match term {
-                    Term::F32(column) => widened(x, &column[at..], shift),
-                    Term::F64(column) => widened(x, &column[at..], shift),
+                    DesignColumn::F32(column) => widen_and_shift(x, &column[at..], shift),
+                    DesignColumn::F64(column) => widen_and_shift(x, &column[at..], shift),
                     _ => {}
                 }
             }
             for (group, margin) in margin.chunks_exact_mut(G).enumerate() {
                 let start = std::array::from_fn(|g| functions.get(group * G + g).map_or(0.0, |f| f.intercept));
-                forward::<V, G>(&x, &weights[group * numbers.len()..], start, blocks, margin);
+                forward::<V, G>(&x, &weights[group * numeric.len()..], start, blocks, margin);
             }
             for (function, margin) in functions.iter().zip(&mut margin) {
                 let out = &mut margin.0.as_flattened_mut()[..n];
                 for (slot, term) in &others {
                     match *term {
-                        Term::Code { codes, slots } => margins::coded(codes, &function.weight[*slot..slot + slots], at, out),
-                        Term::Sparse { offsets, entries, slots } => {
-                            margins::sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
+                        DesignColumn::Code { codes, slots } => {
+                            margins::add_categorical(codes, &function.weight[*slot..slot + slots], at, out)
                         }
-                        Term::Packed { offsets, entries, slots } => {
-                            margins::sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
+                        DesignColumn::Sparse { offsets, entries, slots } => {
+                            margins::add_sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
+                        }
+                        DesignColumn::Packed { offsets, entries, slots } => {
+                            margins::add_sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
                         }
                         _ => {}
                     }
@@ -138,11 +144,11 @@ impl Classes<'_> {
                 // Padding rows keep a weight of 0.
                 for lane in 0..rows {
                     weights[lane] = weight.map_or(1.0, |weight| weight[first + lane]) * class_weight[class[lane] as usize];
-                    seen[lane] += weights[lane];
+                    total_weight[lane] += weights[lane];
                 }
-                link(&mut margin[..classes], block, &class, &weights, &mut loss, &mut totals);
+                softmax_residuals(&mut margin[..classes], block, &class, &weights, &mut loss, &mut totals);
             }
-            for (residuals, sums) in margin.chunks_exact(G).zip(sums.chunks_exact_mut(numbers.len().max(1))) {
+            for (residuals, sums) in margin.chunks_exact(G).zip(sums.chunks_exact_mut(numeric.len().max(1))) {
                 // Use a loop, because a closure would be compiled for the baseline instruction set.
                 for (x, sums) in x.iter().zip(sums) {
                     backward::<V, G>(x, residuals, blocks, sums);
@@ -152,12 +158,14 @@ impl Classes<'_> {
                 let residual = &margin.0.as_flattened()[..n];
                 for (slot, term) in &others {
                     match *term {
-                        Term::Code { codes, slots } => accumulate::coded(codes, at, residual, &mut sums[*slot..slot + slots]),
-                        Term::Sparse { offsets, entries, slots } => {
-                            accumulate::sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
+                        DesignColumn::Code { codes, slots } => {
+                            accumulate::accumulate_categorical(codes, at, residual, &mut sums[*slot..slot + slots])
                         }
-                        Term::Packed { offsets, entries, slots } => {
-                            accumulate::sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
+                        DesignColumn::Sparse { offsets, entries, slots } => {
+                            accumulate::accumulate_sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
+                        }
+                        DesignColumn::Packed { offsets, entries, slots } => {
+                            accumulate::accumulate_sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
                         }
                         _ => {}
                     }
@@ -165,12 +173,12 @@ impl Classes<'_> {
             }
         }
         for (class, slots) in slots.iter_mut().enumerate() {
-            for (number, (slot, _)) in numbers.iter().enumerate() {
-                slots[*slot] = lane_sum(&sums[class / G * numbers.len() + number][class % G]);
+            for (number, (slot, _)) in numeric.iter().enumerate() {
+                slots[*slot] = lane_sum(&sums[class / G * numeric.len() + number][class % G]);
             }
         }
-        Softmax {
-            weight: lane_sum(&seen),
+        SoftmaxGradient {
+            weight: lane_sum(&total_weight),
             loss: lane_sum(&loss),
             residuals: totals.iter().map(lane_sum).collect(),
             sums: slots.concat(),
@@ -179,15 +187,21 @@ impl Classes<'_> {
 }
 
 #[inline(always)]
-fn widened<T: Number>(to: &mut [f64], column: &[T], shift: f64) {
+fn widen_and_shift<T: ColumnFloat>(to: &mut [f64], column: &[T], shift: f64) {
     for (x, value) in to.iter_mut().zip(column) {
-        *x = value.number() - shift;
+        *x = value.as_f64() - shift;
     }
 }
 
 /// Computes the margins of a group of classes: `start` + Σ weight · x, in feature order.
 #[inline(always)]
-fn forward<V: Vector, const G: usize>(x: &[Rows], weights: &[[f64; G]], start: [f64; G], blocks: usize, margins: &mut [Rows]) {
+fn forward<V: SimdVector, const G: usize>(
+    x: &[RowTile],
+    weights: &[[f64; G]],
+    start: [f64; G],
+    blocks: usize,
+    margins: &mut [RowTile],
+) {
     for block in 0..blocks {
         for part in (0..V::PARTS).step_by(2) {
             let mut one = [V::splat(0.0); G];
@@ -213,7 +227,7 @@ fn forward<V: Vector, const G: usize>(x: &[Rows], weights: &[[f64; G]], start: [
 
 /// Adds Σ residual · x to the lane sums of a group of classes.
 #[inline(always)]
-fn backward<V: Vector, const G: usize>(x: &Rows, residuals: &[Rows], blocks: usize, sums: &mut [[f64; LANES]; G]) {
+fn backward<V: SimdVector, const G: usize>(x: &RowTile, residuals: &[RowTile], blocks: usize, sums: &mut [[f64; LANES]; G]) {
     for part in (0..V::PARTS).step_by(2) {
         let (mut one, mut other) = ([V::splat(0.0); G], [V::splat(0.0); G]);
         for g in 0..G {
@@ -235,31 +249,31 @@ fn backward<V: Vector, const G: usize>(x: &Rows, residuals: &[Rows], blocks: usi
 
 /// Replaces the margins of a block with residuals, and adds to the lane sums of the loss and the residuals.
 #[inline(always)]
-fn link(
-    margins: &mut [Rows],
+fn softmax_residuals(
+    margins: &mut [RowTile],
     block: usize,
     class: &[f64; LANES],
     weight: &[f64; LANES],
     loss: &mut [f64; LANES],
     totals: &mut [[f64; LANES]],
 ) {
-    let (mut most, mut own, mut sum) = ([f64::NEG_INFINITY; LANES], [0.0; LANES], [0.0; LANES]);
+    let (mut max_margin, mut target_margin, mut sum) = ([f64::NEG_INFINITY; LANES], [0.0; LANES], [0.0; LANES]);
     for (k, margin) in margins.iter().enumerate() {
         let (k, margin) = (k as f64, &margin.0[block]);
         for l in 0..LANES {
-            most[l] = if margin[l] > most[l] { margin[l] } else { most[l] };
-            own[l] = if class[l] == k { margin[l] } else { own[l] };
+            max_margin[l] = if margin[l] > max_margin[l] { margin[l] } else { max_margin[l] };
+            target_margin[l] = if class[l] == k { margin[l] } else { target_margin[l] };
         }
     }
     for margin in margins.iter_mut() {
         let margin = &mut margin.0[block];
         for l in 0..LANES {
-            margin[l] = math::exp(margin[l] - most[l]);
+            margin[l] = math::exp(margin[l] - max_margin[l]);
             sum[l] += margin[l];
         }
     }
     for l in 0..LANES {
-        loss[l] += weight[l] * (math::ln(sum[l]) + (most[l] - own[l]));
+        loss[l] += weight[l] * (math::ln(sum[l]) + (max_margin[l] - target_margin[l]));
     }
     for (k, (margin, total)) in margins.iter_mut().zip(totals).enumerate() {
         let (k, margin) = (k as f64, &mut margin.0[block]);

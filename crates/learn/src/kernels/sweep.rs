@@ -6,85 +6,102 @@
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
-use super::accumulate::{self, Sums};
-use super::design::{Design, Term};
-use super::level::{Vector, prefetch_far};
-use super::margins::{self, Linear};
-use super::{CHUNK, LANES, MOST_PARTS, Number};
+use super::accumulate::{self, FeatureAccumulators};
+use super::design::{DesignColumn, DesignMatrix};
+use super::margins::{self, LinearPredictor};
+use super::simd::{SimdVector, prefetch_l2};
+use super::{CHUNK, ColumnFloat, LANES, MAX_PARTS};
 
 /// The prefetch distance, in rows.
-const AHEAD: usize = 256;
+const PREFETCH_DISTANCE: usize = 256;
 /// The number of cache lines to prefetch per block of rows between sweeps.
-const LINES: usize = 8;
+const LINES_PER_BLOCK: usize = 8;
 /// The size of a cache line.
-const LINE: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// The rows of a column, grouped into lane blocks.
 type Blocks<'a, T> = &'a [[T; LANES]];
 
 /// `G` adjacent numeric columns of the same type, with their shifts and coefficients.
-struct Strip<'a, T, const G: usize> {
+struct ColumnGroup<'a, T, const G: usize> {
     /// The rows whose margins are computed.
-    next: [&'a [T]; G],
+    margin_rows: [&'a [T]; G],
     /// The rows whose gradient sums are accumulated.
-    last: [&'a [T]; G],
+    gradient_rows: [&'a [T]; G],
     shift: [f64; G],
     weight: [f64; G],
 }
 
 /// The inputs of one sweep.
-pub(super) struct Sweep<'s, 'a> {
-    pub design: &'s Design<'a>,
-    pub linear: &'s Linear<'s>,
+pub(super) struct ColumnSweep<'s, 'a> {
+    pub design: &'s DesignMatrix<'a>,
+    pub linear: &'s LinearPredictor<'s>,
     /// The first row whose margin is computed.
-    pub next: usize,
+    pub margin_start: usize,
     /// The row that the first residual belongs to.
-    pub last: usize,
+    pub residual_start: usize,
 }
 
-impl Sweep<'_, '_> {
+impl ColumnSweep<'_, '_> {
     /// Sweeps over all columns.
     ///
     /// If `MARGINS` is set, adds their contributions to `out`. If `SUMS` is set, adds their dot products with
     /// `residual` to `sums`. If both are set, `out` and `residual` must have the same length.
     #[inline(always)]
-    pub(super) fn run<V: Vector, const MARGINS: bool, const SUMS: bool>(
+    pub(super) fn run<V: SimdVector, const MARGINS: bool, const SUMS: bool>(
         &self,
         out: &mut [f64],
         residual: &[f64],
-        sums: &mut Sums,
+        sums: &mut FeatureAccumulators,
     ) {
         let terms = &self.design.terms;
         let mut t = 0;
         while t < terms.len() {
             let (slot, term) = terms[t];
             t += match term {
-                Term::F32(_) => self.columns::<V, f32, MARGINS, SUMS>(t, out, residual, sums),
-                Term::F64(_) => self.columns::<V, f64, MARGINS, SUMS>(t, out, residual, sums),
-                Term::Code { codes, slots } => {
+                DesignColumn::F32(_) => self.run_numeric::<V, f32, MARGINS, SUMS>(t, out, residual, sums),
+                DesignColumn::F64(_) => self.run_numeric::<V, f64, MARGINS, SUMS>(t, out, residual, sums),
+                DesignColumn::Code { codes, slots } => {
                     if MARGINS {
-                        margins::coded(codes, &self.linear.weight[slot..slot + slots], self.next, out);
+                        margins::add_categorical(codes, &self.linear.weight[slot..slot + slots], self.margin_start, out);
                     }
                     if SUMS {
-                        accumulate::coded(codes, self.last, residual, &mut sums.slots[slot..slot + slots]);
+                        accumulate::accumulate_categorical(
+                            codes,
+                            self.residual_start,
+                            residual,
+                            &mut sums.slots[slot..slot + slots],
+                        );
                     }
                     1
                 }
-                Term::Sparse { offsets, entries, slots } => {
+                DesignColumn::Sparse { offsets, entries, slots } => {
                     if MARGINS {
-                        margins::sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.next, out);
+                        margins::add_sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.margin_start, out);
                     }
                     if SUMS {
-                        accumulate::sparse(offsets, entries, self.last, residual, &mut sums.slots[slot..slot + slots]);
+                        accumulate::accumulate_sparse(
+                            offsets,
+                            entries,
+                            self.residual_start,
+                            residual,
+                            &mut sums.slots[slot..slot + slots],
+                        );
                     }
                     1
                 }
-                Term::Packed { offsets, entries, slots } => {
+                DesignColumn::Packed { offsets, entries, slots } => {
                     if MARGINS {
-                        margins::sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.next, out);
+                        margins::add_sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.margin_start, out);
                     }
                     if SUMS {
-                        accumulate::sparse(offsets, entries, self.last, residual, &mut sums.slots[slot..slot + slots]);
+                        accumulate::accumulate_sparse(
+                            offsets,
+                            entries,
+                            self.residual_start,
+                            residual,
+                            &mut sums.slots[slot..slot + slots],
+                        );
                     }
                     1
                 }
@@ -94,26 +111,26 @@ impl Sweep<'_, '_> {
 
     /// Processes as many adjacent numeric columns as possible, starting at column `first`, and returns how many.
     #[inline(always)]
-    fn columns<V: Vector, T: Number, const MARGINS: bool, const SUMS: bool>(
+    fn run_numeric<V: SimdVector, T: ColumnFloat, const MARGINS: bool, const SUMS: bool>(
         &self,
         first: usize,
         out: &mut [f64],
         residual: &[f64],
-        sums: &mut Sums,
+        sums: &mut FeatureAccumulators,
     ) -> usize {
         let lanes = if SUMS { &mut sums.lanes[first..] } else { &mut [] };
         // Take as many columns as there are registers for their accumulators.
         if V::PARTS <= 2
-            && let Some(strip) = self.strip::<T, 4>(first, out.len(), residual.len())
+            && let Some(strip) = self.column_group::<T, 4>(first, out.len(), residual.len())
         {
             strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
             return 4;
         }
-        if let Some(strip) = self.strip::<T, 2>(first, out.len(), residual.len()) {
+        if let Some(strip) = self.column_group::<T, 2>(first, out.len(), residual.len()) {
             strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
             return 2;
         }
-        if let Some(strip) = self.strip::<T, 1>(first, out.len(), residual.len()) {
+        if let Some(strip) = self.column_group::<T, 1>(first, out.len(), residual.len()) {
             strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
         }
         1
@@ -121,22 +138,27 @@ impl Sweep<'_, '_> {
 
     /// Returns the `G` columns starting at `first`, or `None` unless they all exist and have element type `T`.
     #[inline(always)]
-    fn strip<'s, T: Number, const G: usize>(&'s self, first: usize, next: usize, last: usize) -> Option<Strip<'s, T, G>> {
+    fn column_group<'s, T: ColumnFloat, const G: usize>(
+        &'s self,
+        first: usize,
+        margin_len: usize,
+        residual_len: usize,
+    ) -> Option<ColumnGroup<'s, T, G>> {
         let terms = self.design.terms.get(first..first + G)?;
-        let mut strip = Strip { next: [&[]; G], last: [&[]; G], shift: [0.0; G], weight: [0.0; G] };
+        let mut strip = ColumnGroup { margin_rows: [&[]; G], gradient_rows: [&[]; G], shift: [0.0; G], weight: [0.0; G] };
         for (g, (slot, term)) in terms.iter().enumerate() {
-            let x = T::of(term)?;
-            strip.next[g] = &x[self.next..self.next + next];
-            strip.last[g] = &x[self.last..self.last + last];
+            let x = T::column_values(term)?;
+            strip.margin_rows[g] = &x[self.margin_start..self.margin_start + margin_len];
+            strip.gradient_rows[g] = &x[self.residual_start..self.residual_start + residual_len];
             (strip.shift[g], strip.weight[g]) = (self.linear.shift[*slot], self.linear.weight[*slot]);
         }
         Some(strip)
     }
 }
 
-impl<T: Number, const G: usize> Strip<'_, T, G> {
+impl<T: ColumnFloat, const G: usize> ColumnGroup<'_, T, G> {
     #[inline(always)]
-    fn run<V: Vector, const MARGINS: bool, const SUMS: bool>(
+    fn run<V: SimdVector, const MARGINS: bool, const SUMS: bool>(
         &self,
         out: &mut [f64],
         residual: &[f64],
@@ -145,25 +167,25 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
         let (out, out_tail) = out.as_chunks_mut::<LANES>();
         let (residual, residual_tail) = residual.as_chunks::<LANES>();
         let blocks = if MARGINS { out.len() } else { residual.len() };
-        self.blocks::<V, MARGINS, SUMS>(&mut out[..], residual, lanes);
+        self.run_blocks::<V, MARGINS, SUMS>(&mut out[..], residual, lanes);
         let at = blocks * LANES;
         for g in 0..G {
             let (shift, weight) = (self.shift[g], self.weight[g]);
             if MARGINS {
-                for (o, x) in out_tail.iter_mut().zip(&self.next[g][at..]) {
-                    *o += (x.number() - shift) * weight;
+                for (o, x) in out_tail.iter_mut().zip(&self.margin_rows[g][at..]) {
+                    *o += (x.as_f64() - shift) * weight;
                 }
             }
             if SUMS {
-                for (l, (r, x)) in residual_tail.iter().zip(&self.last[g][at..]).enumerate() {
-                    lanes[g][l] += r * (x.number() - shift);
+                for (l, (r, x)) in residual_tail.iter().zip(&self.gradient_rows[g][at..]).enumerate() {
+                    lanes[g][l] += r * (x.as_f64() - shift);
                 }
             }
         }
     }
 
     #[inline(always)]
-    fn blocks<V: Vector, const MARGINS: bool, const SUMS: bool>(
+    fn run_blocks<V: SimdVector, const MARGINS: bool, const SUMS: bool>(
         &self,
         out: &mut [[f64; LANES]],
         residual: &[[f64; LANES]],
@@ -172,14 +194,14 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
         let n = if MARGINS { out.len() } else { residual.len() };
         let (mut next, mut last): ([Blocks<'_, T>; G], [Blocks<'_, T>; G]) = ([&[]; G], [&[]; G]);
         let (mut shift, mut weight) = ([V::splat(0.0); G], [V::splat(0.0); G]);
-        let mut sums = [[V::splat(0.0); MOST_PARTS]; G];
+        let mut sums = [[V::splat(0.0); MAX_PARTS]; G];
         for g in 0..G {
             (shift[g], weight[g]) = (V::splat(self.shift[g]), V::splat(self.weight[g]));
             if MARGINS {
-                next[g] = &self.next[g].as_chunks().0[..n];
+                next[g] = &self.margin_rows[g].as_chunks().0[..n];
             }
             if SUMS {
-                last[g] = &self.last[g].as_chunks().0[..n];
+                last[g] = &self.gradient_rows[g].as_chunks().0[..n];
                 for part in 0..V::PARTS {
                     sums[g][part] = V::load(&lanes[g], part);
                 }
@@ -188,7 +210,7 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
         for b in 0..n {
             if MARGINS {
                 for x in next {
-                    ask_ahead(&x[b]);
+                    prefetch_block(&x[b]);
                 }
             }
             for part in 0..V::PARTS {
@@ -220,15 +242,15 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
 
 /// Prefetches the block [`PREFETCH_DISTANCE`] rows ahead, which may belong to the next chunk.
 #[inline(always)]
-pub(super) fn ask_ahead<T>(block: &[T; LANES]) {
-    let address = block.as_ptr().wrapping_add(AHEAD);
-    for line in 0..LANES * size_of::<T>() / LINE {
-        prefetch_far(address.wrapping_byte_add(line * LINE));
+pub(super) fn prefetch_block<T>(block: &[T; LANES]) {
+    let address = block.as_ptr().wrapping_add(PREFETCH_DISTANCE);
+    for line in 0..LANES * size_of::<T>() / CACHE_LINE_BYTES {
+        prefetch_l2(address.wrapping_byte_add(line * CACHE_LINE_BYTES));
     }
 }
 
 /// Prefetches upcoming rows while a kernel computes without reading columns, to keep the memory bus busy.
-pub(super) struct Ahead {
+pub(super) struct ColumnPrefetcher {
     /// The start address and element size of each column.
     columns: Vec<(*const u8, usize)>,
     /// The number of rows to prefetch per column and chunk.
@@ -239,63 +261,63 @@ pub(super) struct Ahead {
     next: usize,
     /// The next cache line of the current column, and the number of lines that remain.
     line: *const u8,
-    left: usize,
+    lines_left: usize,
 }
 
-impl Ahead {
+impl ColumnPrefetcher {
     fn new(columns: Vec<(*const u8, usize)>, rows: usize) -> Self {
-        Self { columns, rows, first: 0, next: 0, line: std::ptr::null(), left: 0 }
+        Self { columns, rows, first: 0, next: 0, line: std::ptr::null(), lines_left: 0 }
     }
 
     /// Creates a prefetcher for a kernel that calls it once per block of rows. It covers part of every column, or only
     /// the first columns if there are more columns than blocks.
-    pub(super) fn some(design: &Design<'_>) -> Self {
-        let columns = numeric(design);
+    pub(super) fn partial_chunks(design: &DesignMatrix<'_>) -> Self {
+        let columns = numeric_column_pointers(design);
         let blocks = CHUNK / LANES;
-        let lines = (blocks * LINES / columns.len().max(1)).clamp(LINES, AHEAD / LANES);
+        let lines = (blocks * LINES_PER_BLOCK / columns.len().max(1)).clamp(LINES_PER_BLOCK, PREFETCH_DISTANCE / LANES);
         Self::new(columns, lines * LANES)
     }
 
     /// Creates a prefetcher for a kernel that calls it often enough to cover full chunks.
-    pub(super) fn whole(design: &Design<'_>) -> Self {
-        Self::new(numeric(design), CHUNK)
+    pub(super) fn full_chunks(design: &DesignMatrix<'_>) -> Self {
+        Self::new(numeric_column_pointers(design), CHUNK)
     }
 
     /// Creates a prefetcher that does nothing.
-    pub(super) fn none() -> Self {
+    pub(super) fn disabled() -> Self {
         Self::new(Vec::new(), 0)
     }
 
     /// Targets the chunk that starts at row `next`, skipping its first rows, which the sweep has already prefetched.
-    pub(super) fn aim(&mut self, next: usize) {
-        (self.first, self.next, self.left) = (next + AHEAD, 0, 0);
+    pub(super) fn seek(&mut self, next: usize) {
+        (self.first, self.next, self.lines_left) = (next + PREFETCH_DISTANCE, 0, 0);
     }
 
     /// Prefetches the next few cache lines of one column.
     #[inline(always)]
-    pub(super) fn ask(&mut self) {
-        if self.left == 0 {
+    pub(super) fn prefetch_next(&mut self) {
+        if self.lines_left == 0 {
             let Some(&(start, row)) = self.columns.get(self.next) else { return };
             self.next += 1;
-            (self.line, self.left) = (start.wrapping_add(self.first * row), self.rows * row / LINE);
+            (self.line, self.lines_left) = (start.wrapping_add(self.first * row), self.rows * row / CACHE_LINE_BYTES);
         }
-        let lines = self.left.min(2 * LINES);
+        let lines = self.lines_left.min(2 * LINES_PER_BLOCK);
         for _ in 0..lines {
-            prefetch_far(self.line);
-            self.line = self.line.wrapping_add(LINE);
+            prefetch_l2(self.line);
+            self.line = self.line.wrapping_add(CACHE_LINE_BYTES);
         }
-        self.left -= lines;
+        self.lines_left -= lines;
     }
 }
 
 /// Returns the start address and element size of each numeric column.
-fn numeric(design: &Design<'_>) -> Vec<(*const u8, usize)> {
+fn numeric_column_pointers(design: &DesignMatrix<'_>) -> Vec<(*const u8, usize)> {
     let mut columns = Vec::with_capacity(design.terms.len());
     for (_, term) in &design.terms {
         match *term {
-            Term::F32(x) => columns.push((x.as_ptr().cast(), size_of::<f32>())),
-            Term::F64(x) => columns.push((x.as_ptr().cast(), size_of::<f64>())),
-            Term::Code { .. } | Term::Sparse { .. } | Term::Packed { .. } => {}
+            DesignColumn::F32(x) => columns.push((x.as_ptr().cast(), size_of::<f32>())),
+            DesignColumn::F64(x) => columns.push((x.as_ptr().cast(), size_of::<f64>())),
+            DesignColumn::Code { .. } | DesignColumn::Sparse { .. } | DesignColumn::Packed { .. } => {}
         }
     }
     columns

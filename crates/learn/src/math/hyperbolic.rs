@@ -3,9 +3,9 @@
 //! The argument is reduced to x = n ln 2 + r, as in `exp`. Then e^x = 2^n (cosh r + sinh r) and e^−x are computed from
 //! the same two series, in double-double arithmetic. The error is below 0.6 ulp.
 
-use super::double::Double;
-use super::series::Family::Hyperbolic;
-use super::{exp2_whole, reduce};
+use super::double_double::DoubleDouble;
+use super::series::SeriesFamily::Hyperbolic;
+use super::{exp2_int, reduce_ln2};
 
 /// 2^-28. For smaller arguments, the second series term of sinh and tanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
@@ -16,10 +16,10 @@ pub fn sinh(x: f64) -> f64 {
     if a < TINY || !x.is_finite() {
         return x;
     }
-    let parts = Parts::of(a);
+    let parts = ReducedArgument::new(a);
     match parts.n == 0.0 {
         true => parts.odd.value().copysign(x),
-        false => parts.grow(parts.up() - parts.down()).copysign(x),
+        false => parts.rescale(parts.scaled_exp() - parts.scaled_exp_neg()).copysign(x),
     }
 }
 
@@ -28,10 +28,10 @@ pub fn cosh(x: f64) -> f64 {
     if !x.is_finite() {
         return x.abs();
     }
-    let parts = Parts::of(x.abs());
+    let parts = ReducedArgument::new(x.abs());
     match parts.n == 0.0 {
         true => parts.even.value(),
-        false => parts.grow(parts.up() + parts.down()),
+        false => parts.rescale(parts.scaled_exp() + parts.scaled_exp_neg()),
     }
 }
 
@@ -44,47 +44,47 @@ pub fn tanh(x: f64) -> f64 {
     if a > 22.0 {
         return 1.0_f64.copysign(x);
     }
-    let parts = Parts::of(a);
+    let parts = ReducedArgument::new(a);
     let quotient = match parts.n == 0.0 {
         true => parts.odd / parts.even,
-        false => (parts.up() - parts.down()) / (parts.up() + parts.down()),
+        false => (parts.scaled_exp() - parts.scaled_exp_neg()) / (parts.scaled_exp() + parts.scaled_exp_neg()),
     };
     quotient.value().copysign(x)
 }
 
 /// An argument reduced to a = n ln 2 + r, with cosh r in `even` and sinh r in `odd`.
-struct Parts {
+struct ReducedArgument {
     n: f64,
-    even: Double,
-    odd: Double,
+    even: DoubleDouble,
+    odd: DoubleDouble,
 }
 
-impl Parts {
+impl ReducedArgument {
     #[inline(always)]
-    fn of(a: f64) -> Self {
+    fn new(a: f64) -> Self {
         // Beyond 711 both functions are infinite.
-        let (n, hi, lo) = reduce(if a > 711.0 { 711.0 } else { a });
-        let r = Double::sum(hi, -lo);
+        let (n, hi, lo) = reduce_ln2(if a > 711.0 { 711.0 } else { a });
+        let r = DoubleDouble::sum(hi, -lo);
         Self { n, even: Hyperbolic.even(r), odd: Hyperbolic.odd(r) }
     }
 
     /// Returns e^a / 2^n.
     #[inline(always)]
-    fn up(&self) -> Double {
+    fn scaled_exp(&self) -> DoubleDouble {
         self.even + self.odd
     }
 
     /// Returns e^−a / 2^n. The scale factor is clamped at 2^-1000, where this term is negligible.
     #[inline(always)]
-    fn down(&self) -> Double {
+    fn scaled_exp_neg(&self) -> DoubleDouble {
         let twice = 2.0 * self.n;
-        (self.even - self.odd).scale(exp2_whole(-(if twice > 1000.0 { 1000.0 } else { twice })))
+        (self.even - self.odd).scale(exp2_int(-(if twice > 1000.0 { 1000.0 } else { twice })))
     }
 
     /// Returns 2^(n − 1) · `sum`. It multiplies in two steps, because the power alone may overflow.
     #[inline(always)]
-    fn grow(&self, sum: Double) -> f64 {
-        sum.value() * exp2_whole(self.n - 2.0) * 2.0
+    fn rescale(&self, sum: DoubleDouble) -> f64 {
+        sum.value() * exp2_int(self.n - 2.0) * 2.0
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hyperbola_holds_its_points() {
+    fn hyperbolic_identities_hold() {
         for i in -2_000..=2_000 {
             let x = f64::from(i) / 200.0;
             let (s, c) = (sinh(x), cosh(x));

@@ -3,12 +3,12 @@
 //! All are built on the double-double natural logarithm that `pow` uses. The error is below 0.6 ulp, so integer results
 //! are exact.
 
-use super::double::Double;
+use super::double_double::DoubleDouble;
 use super::{ln, ln_double, ln_parts};
 
-const LN2: Double = Double::from_bits(0x3fe6_2e42_fefa_39ef, 0x3c7a_bc9e_3b39_803f);
-const PER_LN2: Double = Double::from_bits(0x3ff7_1547_652b_82fe, 0x3c77_77d0_ffda_0d24);
-const PER_LN10: Double = Double::from_bits(0x3fdb_cb7b_1526_e50e, 0x3c69_5355_baaa_fad3);
+const LN2: DoubleDouble = DoubleDouble::from_bits(0x3fe6_2e42_fefa_39ef, 0x3c7a_bc9e_3b39_803f);
+const INV_LN2: DoubleDouble = DoubleDouble::from_bits(0x3ff7_1547_652b_82fe, 0x3c77_77d0_ffda_0d24);
+const INV_LN10: DoubleDouble = DoubleDouble::from_bits(0x3fdb_cb7b_1526_e50e, 0x3c69_5355_baaa_fad3);
 /// 2^-28. For smaller arguments, the second series term of asinh and atanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
 /// 2^28. For larger arguments, asinh and acosh are computed as ln(2x).
@@ -16,42 +16,42 @@ const LARGE: f64 = 268_435_456.0;
 
 /// Returns whether `x` has a finite logarithm.
 #[inline(always)]
-fn ordinary(x: f64) -> bool {
+fn is_positive_finite(x: f64) -> bool {
     x > 0.0 && x < f64::INFINITY
 }
 
 /// ln x for a positive finite x.
 #[inline(always)]
-fn natural(x: f64) -> Double {
+fn ln_extended(x: f64) -> DoubleDouble {
     let (hi, lo) = ln_double(x);
-    Double::new(hi, lo)
+    DoubleDouble::new(hi, lo)
 }
 
 /// Returns ln v for a positive double-double, with a first-order correction for its low part.
 #[inline(always)]
-fn natural_of(v: Double) -> Double {
+fn ln_of_double_double(v: DoubleDouble) -> DoubleDouble {
     let (hi, lo) = ln_double(v.hi);
-    Double::sum(hi, lo + v.lo / v.hi)
+    DoubleDouble::sum(hi, lo + v.lo / v.hi)
 }
 
 /// Returns the base-2 logarithm: −inf at 0, and NaN for negative arguments.
 pub fn log2(x: f64) -> f64 {
-    if !ordinary(x) {
+    if !is_positive_finite(x) {
         return ln(x);
     }
     let (k, hi, lo) = ln_parts(x);
-    (Double::new(k, 0.0) + Double::new(hi, lo) * PER_LN2).value()
+    (DoubleDouble::new(k, 0.0) + DoubleDouble::new(hi, lo) * INV_LN2).value()
 }
 
 /// Returns the base-10 logarithm: −inf at 0, and NaN for negative arguments.
 pub fn log10(x: f64) -> f64 {
-    if ordinary(x) { (natural(x) * PER_LN10).value() } else { ln(x) }
+    if is_positive_finite(x) { (ln_extended(x) * INV_LN10).value() } else { ln(x) }
 }
 
 /// Logarithm to any base, ln x / ln base.
 pub fn log(base: f64, x: f64) -> f64 {
-    match ordinary(x) && ordinary(base) && base != 1.0 {
-        true => (natural(x) / natural(base)).value(),
+    match is_positive_finite(x) && is_positive_finite(base) && base != 1.0 {
+        true => (ln_extended(x) / ln_extended(base)).value(),
         false => ln(x) / ln(base),
     }
 }
@@ -62,7 +62,8 @@ pub fn asinh(x: f64) -> f64 {
     if a < TINY || !x.is_finite() {
         return x;
     }
-    let value = if a >= LARGE { natural(a) + LN2 } else { natural_of(Double::new(a, 0.0) + root(a, 1.0)) };
+    let value =
+        if a >= LARGE { ln_extended(a) + LN2 } else { ln_of_double_double(DoubleDouble::new(a, 0.0) + sqrt_square_plus(a, 1.0)) };
     value.value().copysign(x)
 }
 
@@ -71,10 +72,10 @@ pub fn acosh(x: f64) -> f64 {
     if x == f64::INFINITY {
         x
     } else if x >= LARGE {
-        (natural(x) + LN2).value()
+        (ln_extended(x) + LN2).value()
     } else if x > 1.0 {
-        let product = Double::sum(x, -1.0) * Double::sum(x, 1.0);
-        natural_of(Double::new(x, 0.0) + product.sqrt()).value()
+        let product = DoubleDouble::sum(x, -1.0) * DoubleDouble::sum(x, 1.0);
+        ln_of_double_double(DoubleDouble::new(x, 0.0) + product.sqrt()).value()
     } else if x == 1.0 {
         0.0
     } else {
@@ -88,7 +89,7 @@ pub fn atanh(x: f64) -> f64 {
     if a < TINY {
         x
     } else if a < 1.0 {
-        natural_of(Double::sum(1.0, a) / Double::sum(1.0, -a)).scale(0.5).value().copysign(x)
+        ln_of_double_double(DoubleDouble::sum(1.0, a) / DoubleDouble::sum(1.0, -a)).scale(0.5).value().copysign(x)
     } else if a == 1.0 {
         f64::INFINITY.copysign(x)
     } else {
@@ -98,8 +99,8 @@ pub fn atanh(x: f64) -> f64 {
 
 /// sqrt(a² + b).
 #[inline(always)]
-fn root(a: f64, b: f64) -> Double {
-    (Double::product(a, a) + Double::new(b, 0.0)).sqrt()
+fn sqrt_square_plus(a: f64, b: f64) -> DoubleDouble {
+    (DoubleDouble::product(a, a) + DoubleDouble::new(b, 0.0)).sqrt()
 }
 
 #[cfg(test)]
@@ -108,7 +109,7 @@ mod tests {
     use crate::math::pow;
 
     #[test]
-    fn whole_logarithms_are_exact() {
+    fn integer_logarithms_are_exact() {
         for power in -1074..=1023 {
             assert_eq!(log2(pow(2.0, f64::from(power))), f64::from(power));
         }
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn inverses_lead_back() {
+    fn inverse_hyperbolic_functions_round_trip() {
         for i in 1..=2_000 {
             let x = f64::from(i) / 200.0;
             let close = |back: f64| (back - x).abs() <= 8.0 * f64::EPSILON * x;

@@ -1,7 +1,7 @@
 //! Taylor series shared by the trigonometric and hyperbolic functions. Negating the square of the argument turns the
 //! series of sinh into sin, and that of cosh into cos.
 
-use super::double::Double;
+use super::double_double::DoubleDouble;
 
 /// The coefficients 1 / (2k + 1)!, starting at 1/5!.
 const ODD: [f64; 8] = [
@@ -28,51 +28,51 @@ const EVEN: [f64; 8] = [
 
 /// Selects the trigonometric or the hyperbolic series.
 #[derive(Clone, Copy)]
-pub(super) enum Family {
+pub(super) enum SeriesFamily {
     /// sin, cos: signs alternate.
     Circular,
     /// sinh, cosh: all terms are added.
     Hyperbolic,
 }
 
-impl Family {
+impl SeriesFamily {
     #[inline(always)]
     fn sign(self) -> f64 {
         match self {
-            Family::Circular => -1.0,
-            Family::Hyperbolic => 1.0,
+            SeriesFamily::Circular => -1.0,
+            SeriesFamily::Hyperbolic => 1.0,
         }
     }
 
     /// Returns sin r or sinh r for |r| <= 0.79. The cubic term is a double-double, which keeps the relative error below
     /// 2^-58.
     #[inline(always)]
-    pub(super) fn odd(self, r: Double) -> Double {
+    pub(super) fn odd(self, r: DoubleDouble) -> DoubleDouble {
         let sign = self.sign();
-        let square = Double::product(r.hi, r.hi);
+        let square = DoubleDouble::product(r.hi, r.hi);
         // Compute r² / 6 in two parts. Six times the high part is exactly representable as a sum of two terms.
         let sixth = square.hi * (1.0 / 6.0);
-        let six = Double::sum(4.0 * sixth, 2.0 * sixth);
+        let six = DoubleDouble::sum(4.0 * sixth, 2.0 * sixth);
         let rest = ((square.hi - six.hi) - six.lo + square.lo) * (1.0 / 6.0);
-        let cubic = Double::product(r.hi, sign * sixth);
+        let cubic = DoubleDouble::product(r.hi, sign * sixth);
         let w = sign * square.hi;
         let tail = r.hi * (w * w) * polynomial(w, ODD);
         // The low part of r contributes in proportion to the derivative, 1 + w/2 + …
         let low = (cubic.lo + sign * (r.hi * rest)) + (tail + r.lo * (1.0 + 0.5 * w));
-        let first = Double::ordered_sum(r.hi, cubic.hi);
-        Double::ordered_sum(first.hi, first.lo + low)
+        let first = DoubleDouble::fast_two_sum(r.hi, cubic.hi);
+        DoubleDouble::fast_two_sum(first.hi, first.lo + low)
     }
 
     /// Returns cos r or cosh r for |r| <= 0.79, with a relative error below 2^-56.
     #[inline(always)]
-    pub(super) fn even(self, r: Double) -> Double {
+    pub(super) fn even(self, r: DoubleDouble) -> DoubleDouble {
         let sign = self.sign();
-        let square = Double::product(r.hi, r.hi);
+        let square = DoubleDouble::product(r.hi, r.hi);
         let w = sign * square.hi;
-        let first = Double::ordered_sum(1.0, 0.5 * w);
-        let slope = sign * r.hi * (1.0 + w * (1.0 / 6.0));
-        let low = first.lo + (0.5 * sign * square.lo + slope * r.lo);
-        Double::ordered_sum(first.hi, (w * w) * polynomial(w, EVEN) + low)
+        let first = DoubleDouble::fast_two_sum(1.0, 0.5 * w);
+        let derivative = sign * r.hi * (1.0 + w * (1.0 / 6.0));
+        let low = first.lo + (0.5 * sign * square.lo + derivative * r.lo);
+        DoubleDouble::fast_two_sum(first.hi, (w * w) * polynomial(w, EVEN) + low)
     }
 }
 

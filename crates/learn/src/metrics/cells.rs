@@ -8,11 +8,11 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::ranking::{KeyRange, find_range};
-use super::sums::Scored;
-use crate::statistics::Runs;
-use crate::statistics::compensated::Compensated;
-use crate::statistics::order::key;
+use super::auc::{KeyRange, find_range};
+use super::sums::ScoredRows;
+use crate::statistics::SortedRuns;
+use crate::statistics::compensated::CompensatedSum;
+use crate::statistics::sort_key::to_sort_key;
 
 /// The maximum number of bits in a bucket number. For the full key range, these are the sign, the exponent and four
 /// bits of the mantissa.
@@ -29,13 +29,13 @@ pub(super) struct ScoreCell {
     pub keys: KeyRange,
     rows: u64,
     /// The weight of each class.
-    pub positive: Compensated,
-    pub negative: Compensated,
+    pub positive: CompensatedSum,
+    pub negative: CompensatedSum,
 }
 
 impl ScoreCell {
     fn new(first: u64, last: u64, rows: u64) -> Self {
-        Self { keys: KeyRange { first, last }, rows, positive: Compensated::default(), negative: Compensated::default() }
+        Self { keys: KeyRange { first, last }, rows, positive: CompensatedSum::default(), negative: CompensatedSum::default() }
     }
 
     /// Returns the cell of all keys. Its weights are not needed, because no cell lies below it.
@@ -70,13 +70,13 @@ impl AddAssign for ScoreCell {
 }
 
 /// Returns a histogram for each of the ascending `ranges`: its non-empty buckets, sorted by bucket number.
-pub(super) fn count_buckets(ranges: &[KeyRange], shifts: &[u32], scored: &Scored) -> Vec<Runs<u32, ScoreCell>> {
+pub(super) fn count_buckets(ranges: &[KeyRange], shifts: &[u32], scored: &ScoredRows) -> Vec<SortedRuns<u32, ScoreCell>> {
     // Most buckets are empty. A table has the position of each bucket's cell plus one, or 0 while it has none.
     let create_table = |(range, shift): (&KeyRange, &u32)| vec![0_u32; ((range.last - range.first) >> shift) as usize + 1];
     let mut tables: Vec<Vec<u32>> = ranges.iter().zip(shifts).map(create_table).collect();
-    let mut histograms: Vec<Runs<u32, ScoreCell>> = vec![Vec::new(); ranges.len()];
+    let mut histograms: Vec<SortedRuns<u32, ScoreCell>> = vec![Vec::new(); ranges.len()];
     for (score, target, weight) in scored.rows() {
-        let key = key(score);
+        let key = to_sort_key(score);
         let Some(index) = find_range(ranges, key) else { continue };
         let bucket = ((key - ranges[index].first) >> shifts[index]) as usize;
         let (position, histogram) = (&mut tables[index][bucket], &mut histograms[index]);
@@ -104,7 +104,7 @@ mod tests {
     fn splitting_ends_with_one_cell_per_distinct_score() {
         let next = f64::from_bits(0.3_f64.to_bits() + 1);
         let scores = [0.1, 0.3, 0.3, next, 0.9, -2.0];
-        let scored = Scored { scores: &scores, target: &[0.0, 1.0, 0.0, 1.0, 1.0, 0.0], positive: 1.0, weight: None };
+        let scored = ScoredRows { scores: &scores, target: &[0.0, 1.0, 0.0, 1.0, 1.0, 0.0], positive: 1.0, weight: None };
         let split = |cell: ScoreCell| match cell.choose_shift(1) {
             Some(shift) => count_buckets(&[cell.keys], &[shift], &scored).remove(0).into_iter().map(|(_, cell)| cell).collect(),
             None => vec![cell],
@@ -113,6 +113,6 @@ mod tests {
         let found: Vec<_> =
             cells.iter().map(|cell| (cell.keys.first, cell.keys.last, cell.rows, cell.positive.value())).collect();
         let expected = [(-2.0, 1, 0.0), (0.1, 1, 0.0), (0.3, 2, 1.0), (next, 1, 1.0), (0.9, 1, 1.0)];
-        assert_eq!(found, expected.map(|(score, rows, positive)| (key(score), key(score), rows, positive)));
+        assert_eq!(found, expected.map(|(score, rows, positive)| (to_sort_key(score), to_sort_key(score), rows, positive)));
     }
 }

@@ -7,23 +7,23 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::sums::Scored;
-use crate::algorithm::Merge;
-use crate::model::Task;
-use crate::statistics::{Runs, merge_runs};
+use super::sums::ScoredRows;
+use crate::algorithm::MergeablePartial;
+use crate::model::PredictionTask;
+use crate::statistics::{SortedRuns, merge_runs};
 
 /// The resolution limit, 2⁻³⁰. All probabilities closer than this to 0 share a bin, and so do those this close to 1.
-const LEAST: f64 = 9.313_225_746_154_785e-10;
+const MIN_PROBABILITY: f64 = 9.313_225_746_154_785e-10;
 /// The number of low bits dropped from a probability to get its bin. The exponent and four bits of the mantissa remain.
-const CELL_BITS: u32 = 48;
+const BIN_SHIFT: u32 = 48;
 /// The approximate number of points of a curve.
-const POINTS: f64 = 100.0;
+const CURVE_POINTS: f64 = 100.0;
 /// The number of rows sampled for a regression plot.
-const DRAWN: usize = 400;
+const SAMPLE_ROWS: usize = 400;
 
 /// The plot data of one data split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Curve {
+pub struct EvaluationCurve {
     /// The mean score, positive weight and negative weight of each group of rows, in descending order of score.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scores: Vec<[f64; 3]>,
@@ -34,19 +34,19 @@ pub struct Curve {
 
 /// The weighted sum of the scores in a bin, and the weight of each class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Near {
+struct ScoreBin {
     scores: f64,
     positive: f64,
     negative: f64,
 }
 
-impl Near {
+impl ScoreBin {
     fn weight(&self) -> f64 {
         self.positive + self.negative
     }
 }
 
-impl AddAssign for Near {
+impl AddAssign for ScoreBin {
     fn add_assign(&mut self, other: Self) {
         self.scores += other.scores;
         self.positive += other.positive;
@@ -56,89 +56,92 @@ impl AddAssign for Near {
 
 /// Mergeable state from which the [`EvaluationCurve`] of a split is built.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Shape {
-    cells: Runs<u32, Near>,
+pub(super) struct CurveAccumulator {
+    cells: SortedRuns<u32, ScoreBin>,
     /// The sampled rows as (priority, prediction, target), in ascending order of priority.
     drawn: Vec<(u64, f64, f64)>,
 }
 
 /// Returns the bin of a probability. Bins are logarithmic and equally narrow near 0 and near 1.
-fn cell(p: f64) -> u32 {
-    let from_end = |p: f64| ((if p > LEAST { p } else { LEAST }).to_bits() >> CELL_BITS) as u32;
+fn probability_bin(p: f64) -> u32 {
+    let from_end = |p: f64| ((if p > MIN_PROBABILITY { p } else { MIN_PROBABILITY }).to_bits() >> BIN_SHIFT) as u32;
     let (least, half) = (from_end(0.0), from_end(0.5));
     if p < 0.5 { from_end(p) - least } else { 2 * (half - least) + 1 - (from_end(1.0 - p) - least) }
 }
 
-impl Shape {
-    pub fn of(task: Task, scored: &Scored<'_>) -> Self {
+impl CurveAccumulator {
+    pub fn from_rows(task: PredictionTask, scored: &ScoredRows<'_>) -> Self {
         let mut out = Self::default();
         match task {
-            Task::Binary | Task::Anomaly => {
-                let mut cells = vec![Near::default(); cell(1.0) as usize + 1];
+            PredictionTask::Binary | PredictionTask::Anomaly => {
+                let mut cells = vec![ScoreBin::default(); probability_bin(1.0) as usize + 1];
                 for (score, target, weight) in scored.rows().filter(|(score, _, _)| (0.0..=1.0).contains(score)) {
                     let (positive, negative) = if target == 1.0 { (weight, 0.0) } else { (0.0, weight) };
-                    cells[cell(score) as usize] += Near { scores: weight * score, positive, negative };
+                    cells[probability_bin(score) as usize] += ScoreBin { scores: weight * score, positive, negative };
                 }
-                out.cells = (0..).zip(cells).filter(|(_, near)| near.weight() > 0.0).collect();
+                out.cells = (0..).zip(cells).filter(|(_, bin)| bin.weight() > 0.0).collect();
             }
-            Task::Regression => {
-                let mut drawn: Vec<(u64, f64, f64)> =
-                    scored.rows().enumerate().map(|(i, (score, target, _))| (lot(score, target, i), score, target)).collect();
-                if drawn.len() > DRAWN {
-                    drawn.select_nth_unstable_by_key(DRAWN, |(lot, ..)| *lot);
+            PredictionTask::Regression => {
+                let mut sampled: Vec<(u64, f64, f64)> = scored
+                    .rows()
+                    .enumerate()
+                    .map(|(i, (score, target, _))| (sampling_priority(score, target, i), score, target))
+                    .collect();
+                if sampled.len() > SAMPLE_ROWS {
+                    sampled.select_nth_unstable_by_key(SAMPLE_ROWS, |(lot, ..)| *lot);
                 }
-                out.drawn = drawn;
-                out.keep();
+                out.drawn = sampled;
+                out.truncate_sample();
             }
-            Task::Multiclass | Task::Ranking | Task::Cluster => {}
+            PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {}
         }
         out
     }
 
-    fn keep(&mut self) {
-        self.drawn.truncate(DRAWN);
+    fn truncate_sample(&mut self) {
+        self.drawn.truncate(SAMPLE_ROWS);
         self.drawn.sort_unstable_by_key(|(lot, ..)| *lot);
     }
 
-    pub fn curve(&self) -> Curve {
-        let total: f64 = self.cells.iter().map(|(_, near)| near.weight()).sum();
-        let positive: f64 = self.cells.iter().map(|(_, near)| near.positive).sum();
-        let (mut scores, mut open) = (Vec::new(), Near::default());
-        for (_, near) in self.cells.iter().rev() {
-            open += *near;
+    pub fn curve(&self) -> EvaluationCurve {
+        let total: f64 = self.cells.iter().map(|(_, bin)| bin.weight()).sum();
+        let positive: f64 = self.cells.iter().map(|(_, bin)| bin.positive).sum();
+        let (mut scores, mut open) = (Vec::new(), ScoreBin::default());
+        for (_, bin) in self.cells.iter().rev() {
+            open += *bin;
             // Also cut by positive weight, because all rows of a rare class may be within the top 1% of the scores.
-            if open.weight() >= total / POINTS || open.positive > 4.0 * positive / POINTS {
+            if open.weight() >= total / CURVE_POINTS || open.positive > 4.0 * positive / CURVE_POINTS {
                 scores.push(std::mem::take(&mut open));
             }
         }
         scores.extend((open.weight() > 0.0).then_some(open));
         let rows = self.drawn.iter().filter(|(_, score, target)| score.is_finite() && target.is_finite());
-        Curve {
-            scores: scores.into_iter().map(|near| [near.scores / near.weight(), near.positive, near.negative]).collect(),
+        EvaluationCurve {
+            scores: scores.into_iter().map(|bin| [bin.scores / bin.weight(), bin.positive, bin.negative]).collect(),
             rows: rows.map(|(_, score, target)| [*score, *target]).collect(),
         }
     }
 }
 
-impl Curve {
+impl EvaluationCurve {
     /// Returns true if there is nothing to plot.
     pub fn is_empty(&self) -> bool {
         self.scores.is_empty() && self.rows.is_empty()
     }
 }
 
-impl Merge for Shape {
+impl MergeablePartial for CurveAccumulator {
     fn merge(&mut self, right: Self) {
         merge_runs(&mut self.cells, right.cells);
         self.drawn.extend(right.drawn);
         self.drawn.sort_by_key(|(lot, ..)| *lot);
-        self.drawn.truncate(DRAWN);
+        self.drawn.truncate(SAMPLE_ROWS);
     }
 }
 
 /// Returns a pseudorandom sampling priority from a row's score, target and position in its shard. Uses the SplitMix64
 /// finalizer (Steele et al. 2014).
-fn lot(score: f64, target: f64, row: usize) -> u64 {
+fn sampling_priority(score: f64, target: f64, row: usize) -> u64 {
     let mut x = score.to_bits().rotate_left(17) ^ target.to_bits() ^ (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -150,29 +153,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_ascend_with_the_probability() {
+    fn bins_are_monotonic_in_the_probability() {
         let ps = [0.0, 1e-12, 1e-7, 0.001, 0.1, 0.3, 0.499, 0.5, 0.52, 0.9, 0.999, 1.0 - 1e-7, 1.0];
-        let cells: Vec<u32> = ps.iter().map(|p| cell(*p)).collect();
+        let cells: Vec<u32> = ps.iter().map(|p| probability_bin(*p)).collect();
         assert!(cells.windows(2).all(|pair| pair[0] <= pair[1]), "{cells:?}");
         assert!(cells[2] < cells[3] && cells[6] < cells[7] && cells[10] < cells[11]);
     }
 
     #[test]
-    fn a_curve_holds_every_row_and_a_drawing_the_same_ones_however_cut() {
+    fn merged_curves_cover_all_rows_and_samples_are_bounded() {
         let scores: Vec<f64> = (0..2_000).map(|i| f64::from(i * 37 % 1_999) / 2_000.0).collect();
         let target: Vec<f64> =
             scores.iter().enumerate().map(|(i, p)| f64::from(*p > f64::from(i as u32 * 7 % 100) / 100.0)).collect();
-        let shape = |task: Task, rows: std::ops::Range<usize>| {
-            Shape::of(task, &Scored { scores: &scores[rows.clone()], target: &target[rows], positive: 1.0, weight: None })
+        let shape = |task: PredictionTask, rows: std::ops::Range<usize>| {
+            CurveAccumulator::from_rows(
+                task,
+                &ScoredRows { scores: &scores[rows.clone()], target: &target[rows], positive: 1.0, weight: None },
+            )
         };
-        let mut parts = shape(Task::Binary, 0..700);
-        parts.merge(shape(Task::Binary, 700..2_000));
+        let mut parts = shape(PredictionTask::Binary, 0..700);
+        parts.merge(shape(PredictionTask::Binary, 700..2_000));
         let curve = parts.curve();
         let rows: f64 = curve.scores.iter().map(|[_, positive, negative]| positive + negative).sum();
         assert!(rows == 2_000.0 && (40..=101).contains(&curve.scores.len()), "{rows} in {}", curve.scores.len());
         assert!(curve.scores.windows(2).all(|pair| pair[0][0] > pair[1][0]));
-        let mut drawn = shape(Task::Regression, 0..700);
-        drawn.merge(shape(Task::Regression, 700..2_000));
-        assert_eq!(drawn.curve().rows.len(), DRAWN);
+        let mut drawn = shape(PredictionTask::Regression, 0..700);
+        drawn.merge(shape(PredictionTask::Regression, 700..2_000));
+        assert_eq!(drawn.curve().rows.len(), SAMPLE_ROWS);
     }
 }

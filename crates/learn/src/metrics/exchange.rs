@@ -6,9 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::program::{Metrics, Partial, State};
+use super::program::{EvaluationPartial, EvaluationState, MetricsEvaluator};
 use super::ranker::{PlannedTask, RankPieces, RankRequest, RankResults, create_mismatch_error, reduce_pieces};
-use crate::algorithm::{LearnError, Progress};
+use crate::algorithm::{AlgorithmProgress, LearnError};
 use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter};
 
 /// The encoded size of a distinct key with its counts.
@@ -25,10 +25,10 @@ pub(super) struct RankRouting {
 pub(super) type RankPlan = ExchangePlan<RankRouting, Vec<RankRequest>>;
 
 /// Assigns the tasks of the next step to partitions, or returns `None` if the coordinator should merge the step itself.
-pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut State>, offer: ExchangeOffer) -> Option<RankPlan> {
+pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut EvaluationState>, offer: ExchangeOffer) -> Option<RankPlan> {
     // Decide by the total size of all steps, because workers with little memory take many small steps.
     let mut all_keys = 0;
-    let plan_tasks = |state: &mut State| {
+    let plan_tasks = |state: &mut EvaluationState| {
         let progress = state.ranks.as_mut()?;
         progress.capacity = offer.shuffle;
         all_keys += progress.count_keys();
@@ -61,25 +61,25 @@ impl RankRouting {
     }
 
     /// Splits the partial of one measurement into one piece per partition.
-    pub fn split(&self, measurement: usize, partial: Partial) -> Vec<Option<Partial>> {
-        let reject = || (0..self.partitions).map(|_| Some(Partial::Unfit)).collect();
-        let (Partial::Rank(pieces), Some(tasks)) = (partial, self.tasks.get(measurement)) else { return reject() };
+    pub fn split(&self, measurement: usize, partial: EvaluationPartial) -> Vec<Option<EvaluationPartial>> {
+        let reject = || (0..self.partitions).map(|_| Some(EvaluationPartial::Unfit)).collect();
+        let (EvaluationPartial::Rank(pieces), Some(tasks)) = (partial, self.tasks.get(measurement)) else { return reject() };
         let mut split: Vec<RankPieces> = (0..self.partitions).map(|_| Vec::new()).collect();
         for (number, piece) in pieces {
             let Some(partition) = tasks.get(number as usize) else { return reject() };
             split[*partition as usize].push((number, piece));
         }
-        split.into_iter().map(|pieces| (!pieces.is_empty()).then_some(Partial::Rank(pieces))).collect()
+        split.into_iter().map(|pieces| (!pieces.is_empty()).then_some(EvaluationPartial::Rank(pieces))).collect()
     }
 }
 
 /// Reduces one partition. `totals` has the merged piece of each measurement.
 pub(super) fn reduce_measurements(
     requests: Vec<RankRequest>,
-    mut totals: impl Iterator<Item = Option<Partial>>,
+    mut totals: impl Iterator<Item = Option<EvaluationPartial>>,
 ) -> Result<Vec<RankResults>, LearnError> {
     let reduce = |request: RankRequest| match totals.next().flatten() {
-        Some(Partial::Rank(pieces)) => reduce_pieces(request, pieces),
+        Some(EvaluationPartial::Rank(pieces)) => reduce_pieces(request, pieces),
         None => reduce_pieces(request, Vec::new()),
         Some(_) => Err(create_mismatch_error()),
     };
@@ -95,25 +95,31 @@ pub(super) fn group_results(partitions: Vec<Option<Vec<RankResults>>>, measureme
     grouped
 }
 
-impl ReduceScatter for Metrics {
+impl ReduceScatter for MetricsEvaluator {
     type Routing = RankRouting;
     type Request = Vec<RankRequest>;
     type OwnerCache = ();
     type Reduced = Vec<RankResults>;
 
-    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<RankPlan> {
+    fn plan(&self, state: &mut EvaluationState, offer: ExchangeOffer) -> Option<RankPlan> {
         plan_owners(std::iter::once(state), offer)
     }
 
-    fn split(&self, routing: &RankRouting, partial: Partial) -> Vec<Option<Partial>> {
+    fn split(&self, routing: &RankRouting, partial: EvaluationPartial) -> Vec<Option<EvaluationPartial>> {
         routing.split(0, partial)
     }
 
-    fn reduce(&self, request: Self::Request, _: &[()], total: Option<Partial>, (): &mut ()) -> Result<Self::Reduced, LearnError> {
+    fn reduce(
+        &self,
+        request: Self::Request,
+        _: &[()],
+        total: Option<EvaluationPartial>,
+        (): &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
         reduce_measurements(request, std::iter::once(total))
     }
 
-    fn gather(&self, state: &mut State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+    fn gather(&self, state: &mut EvaluationState, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
         self.apply_ranks(state, group_results(results, 1).remove(0))
     }
 }

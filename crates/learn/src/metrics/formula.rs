@@ -5,15 +5,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::table::Outcome;
-use crate::algorithm::Merge;
+use super::registry::MetricOutcome;
+use crate::algorithm::MergeablePartial;
 use crate::math;
-use crate::statistics::compensated::Compensated;
+use crate::statistics::compensated::CompensatedSum;
 
 /// The expression tree of a custom metric. Aggregates refer to their terms by index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Formula {
+pub enum MetricFormula {
     /// A constant.
     Number(f64),
     /// The sum of a term, or 0 if there are no rows.
@@ -25,14 +25,14 @@ pub enum Formula {
     /// The maximum of a term.
     Max(usize),
     /// One of [`FUNCTIONS`] with its arguments.
-    Call(String, Vec<Formula>),
+    Call(String, Vec<MetricFormula>),
 }
 
 /// A scalar function: its name, number of arguments and implementation.
-pub type Function = (&'static str, usize, fn(&[f64]) -> f64);
+pub type FormulaFunction = (&'static str, usize, fn(&[f64]) -> f64);
 
 /// The operators and functions that can be applied to aggregates.
-pub const FUNCTIONS: &[Function] = &[
+pub const FUNCTIONS: &[FormulaFunction] = &[
     ("+", 2, |x| x[0] + x[1]),
     ("-", 2, |x| x[0] - x[1]),
     ("*", 2, |x| x[0] * x[1]),
@@ -50,18 +50,18 @@ pub const FUNCTIONS: &[Function] = &[
 
 /// The sum, count, minimum and maximum of one term over a set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Total {
-    sum: Compensated,
+pub struct TermTotal {
+    sum: CompensatedSum,
     count: u64,
     /// The minimum and maximum.
     ends: Option<(f64, f64)>,
 }
 
-impl Total {
+impl TermTotal {
     /// Adds the value of one row. NaN is ignored.
     pub fn add(&mut self, value: f64) {
         if !value.is_nan() {
-            self.merge(Self { sum: Compensated::of([value]), count: 1, ends: Some((value, value)) });
+            self.merge(Self { sum: CompensatedSum::from_terms([value]), count: 1, ends: Some((value, value)) });
         }
     }
 
@@ -71,7 +71,7 @@ impl Total {
     }
 }
 
-impl Merge for Total {
+impl MergeablePartial for TermTotal {
     fn merge(&mut self, right: Self) {
         self.sum += right.sum;
         self.count += right.count;
@@ -82,25 +82,27 @@ impl Merge for Total {
     }
 }
 
-impl Formula {
+impl MetricFormula {
     /// Evaluates the formula, given the totals of all terms.
     ///
     /// # Errors
     /// Returns an error if the result is not a finite number.
-    pub fn value(&self, totals: &[Total]) -> Outcome {
-        Some(self.number(totals)).filter(|value| value.is_finite()).ok_or("the formula divides by zero, or its result is null or infinite")
+    pub fn value(&self, totals: &[TermTotal]) -> MetricOutcome {
+        Some(self.evaluate(totals))
+            .filter(|value| value.is_finite())
+            .ok_or("the formula divides by zero, or its result is null or infinite")
     }
 
-    fn number(&self, totals: &[Total]) -> f64 {
+    fn evaluate(&self, totals: &[TermTotal]) -> f64 {
         let found = match self {
-            Formula::Number(value) => Some(*value),
-            Formula::Sum(term) => totals.get(*term).map(|total| total.sum.value()),
-            Formula::Count(term) => totals.get(*term).map(|total| total.count as f64),
-            Formula::Min(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.0),
-            Formula::Max(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.1),
-            Formula::Call(name, arguments) => {
-                let values: Vec<f64> = arguments.iter().map(|argument| argument.number(totals)).collect();
-                FUNCTIONS.iter().find(|(known, takes, _)| known == name && *takes == values.len()).map(|(.., of)| of(&values))
+            MetricFormula::Number(value) => Some(*value),
+            MetricFormula::Sum(term) => totals.get(*term).map(|total| total.sum.value()),
+            MetricFormula::Count(term) => totals.get(*term).map(|total| total.count as f64),
+            MetricFormula::Min(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.0),
+            MetricFormula::Max(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.1),
+            MetricFormula::Call(name, arguments) => {
+                let values: Vec<f64> = arguments.iter().map(|argument| argument.evaluate(totals)).collect();
+                FUNCTIONS.iter().find(|(known, arity, _)| known == name && *arity == values.len()).map(|(.., of)| of(&values))
             }
         };
         found.unwrap_or(f64::NAN)
@@ -110,9 +112,9 @@ impl Formula {
 /// A set of custom metrics, with the columns that hold their terms.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Measures {
+pub struct CustomMetrics {
     /// The name and formula of each metric.
-    pub formulas: Vec<(String, Formula)>,
+    pub formulas: Vec<(String, MetricFormula)>,
     /// For each term, the column to use for rows predicted negative and the column for rows predicted positive. This
     /// lets one encoding serve every threshold. For tasks other than binary classification, both are the same column.
     pub terms: Vec<[usize; 2]>,

@@ -2,24 +2,24 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::distributions::{normal_below, normal_quantile};
-use crate::statistics::compensated::Compensated;
+use crate::distributions::{normal_cdf, normal_quantile};
+use crate::statistics::compensated::CompensatedSum;
 
 /// Returns the bootstrap percentile interval (Efron and Tibshirani 1993, chapter 13), with linear interpolation.
 ///
 /// Returns `None` if more than 10% of the replicates are undefined, because the rest would not be representative.
-pub fn interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
+pub fn percentile_interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
     let mut values: Vec<f64> = replicates.iter().copied().flatten().collect();
     if values.len() < 2 || 10 * values.len() < 9 * replicates.len() {
         return None;
     }
     values.sort_by(f64::total_cmp);
-    let at = |share: f64| {
-        let place = share * (values.len() - 1) as f64;
-        let below = (place as usize).min(values.len() - 2);
-        values[below] + (values[below + 1] - values[below]) * (place - below as f64)
+    let quantile = |probability: f64| {
+        let position = probability * (values.len() - 1) as f64;
+        let below = (position as usize).min(values.len() - 2);
+        values[below] + (values[below + 1] - values[below]) * (position - below as f64)
     };
-    Some([at((1.0 - level) / 2.0), at((1.0 + level) / 2.0)])
+    Some([quantile((1.0 - level) / 2.0), quantile((1.0 + level) / 2.0)])
 }
 
 /// Returns the mean and standard deviation (ddof 0, like scikit-learn's `std_test_score`), or `None` if any value is
@@ -33,7 +33,7 @@ pub fn mean_and_deviation(values: &[Option<f64>]) -> Option<(f64, f64)> {
 
 /// The difference in a metric between two models: the second minus the first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Difference {
+pub struct MetricDifference {
     /// The difference over all rows.
     pub difference: f64,
     /// The confidence interval of the difference at the requested level.
@@ -44,32 +44,33 @@ pub struct Difference {
     pub test: String,
 }
 
-impl Difference {
+impl MetricDifference {
     /// Runs a paired bootstrap test. The replicates of both models must have sampled the same rows.
     pub fn paired(difference: f64, first: &[Option<f64>], second: &[Option<f64>], level: f64) -> Option<Self> {
-        let apart: Vec<Option<f64>> = first.iter().zip(second).map(|(a, b)| Some((*b)? - (*a)?)).collect();
-        let count = |is: fn(f64) -> bool| apart.iter().flatten().filter(|x| is(**x)).count();
+        let differences: Vec<Option<f64>> = first.iter().zip(second).map(|(a, b)| Some((*b)? - (*a)?)).collect();
+        let count = |is: fn(f64) -> bool| differences.iter().flatten().filter(|x| is(**x)).count();
         let against = count(|x| x <= 0.0).min(count(|x| x >= 0.0));
         let p_value = (2.0 * (against + 1) as f64 / (count(|_| true) + 1) as f64).min(1.0);
-        Some(Self { difference, interval: interval(&apart, level)?, p_value, test: "bootstrap".into() })
+        Some(Self { difference, interval: percentile_interval(&differences, level)?, p_value, test: "bootstrap".into() })
     }
 
     /// Runs DeLong's test on the ROC AUCs of two scores (DeLong, DeLong and Clarke-Pearson 1988). Rows must be
     /// independent and unweighted. Returns `None` if a class has fewer than two rows.
     pub fn delong(first: &[f64], second: &[f64], is_positive: &[bool], level: f64) -> Option<Self> {
         let (first, second) = (placements(first, is_positive), placements(second, is_positive));
-        let of = |class: bool| {
-            let apart = || (0..first.len()).filter(move |row| is_positive[*row] == class).map(|row| second[row] - first[row]);
-            let rows = apart().count() as f64;
-            let mean = Compensated::of(apart()).value() / rows;
-            let squares = Compensated::of(apart().map(|x| (x - mean) * (x - mean))).value();
+        let mean_and_variance = |class: bool| {
+            let differences =
+                || (0..first.len()).filter(move |row| is_positive[*row] == class).map(|row| second[row] - first[row]);
+            let rows = differences().count() as f64;
+            let mean = CompensatedSum::from_terms(differences()).value() / rows;
+            let squares = CompensatedSum::from_terms(differences().map(|x| (x - mean) * (x - mean))).value();
             (rows >= 2.0).then(|| (mean, squares / (rows - 1.0) / rows))
         };
-        let ((difference, of_positive), (_, of_negative)) = (of(true)?, of(false)?);
-        let error = (of_positive + of_negative).sqrt();
+        let ((difference, positive_variance), (_, negative_variance)) = (mean_and_variance(true)?, mean_and_variance(false)?);
+        let error = (positive_variance + negative_variance).sqrt();
         let half = normal_quantile((1.0 + level) / 2.0) * error;
         let p_value =
-            if error > 0.0 { 2.0 * normal_below(-difference.abs() / error) } else { f64::from(u8::from(difference == 0.0)) };
+            if error > 0.0 { 2.0 * normal_cdf(-difference.abs() / error) } else { f64::from(u8::from(difference == 0.0)) };
         Some(Self { difference, interval: [difference - half, difference + half], p_value, test: "delong".into() })
     }
 
@@ -94,11 +95,15 @@ fn placements(scores: &[f64], is_positive: &[bool]) -> Vec<f64> {
     };
     let (all, mut below, mut out) = (classes(&order), (0.0, 0.0), vec![0.0; scores.len()]);
     for tied in order.chunk_by(|a, b| scores[*a] == scores[*b]) {
-        let own = classes(tied);
+        let tied_counts = classes(tied);
         for row in tied {
-            out[*row] = if is_positive[*row] { (below.1 + 0.5 * own.1) / all.1 } else { 1.0 - (below.0 + 0.5 * own.0) / all.0 };
+            out[*row] = if is_positive[*row] {
+                (below.1 + 0.5 * tied_counts.1) / all.1
+            } else {
+                1.0 - (below.0 + 0.5 * tied_counts.0) / all.0
+            };
         }
-        below = (below.0 + own.0, below.1 + own.1);
+        below = (below.0 + tied_counts.0, below.1 + tied_counts.1);
     }
     out
 }

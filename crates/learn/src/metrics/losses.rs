@@ -6,16 +6,16 @@
 
 use crate::math::{ln, log1p};
 
-pub(super) fn relative(f: f64, y: f64) -> f64 {
+pub(super) fn absolute_percentage_error(f: f64, y: f64) -> f64 {
     if y == 0.0 { f64::NAN } else { ((y - f) / y).abs() }
 }
 
-pub(super) fn squared_log(f: f64, y: f64) -> f64 {
+pub(super) fn squared_log_error(f: f64, y: f64) -> f64 {
     let error = if f > -1.0 && y > -1.0 { log1p(y) - log1p(f) } else { f64::NAN };
     error * error
 }
 
-pub(super) fn poisson(f: f64, y: f64) -> f64 {
+pub(super) fn poisson_deviance(f: f64, y: f64) -> f64 {
     match () {
         () if f <= 0.0 || y < 0.0 => f64::NAN,
         () if y == 0.0 => 2.0 * f,
@@ -23,14 +23,14 @@ pub(super) fn poisson(f: f64, y: f64) -> f64 {
     }
 }
 
-pub(super) fn gamma(f: f64, y: f64) -> f64 {
+pub(super) fn gamma_deviance(f: f64, y: f64) -> f64 {
     if f > 0.0 && y > 0.0 { 2.0 * (ln(f / y) + y / f - 1.0) } else { f64::NAN }
 }
 
 /// Returns the Tweedie deviance with power 1.5, which is 4·(√y − √f)² / √f.
-pub(super) fn tweedie(f: f64, y: f64) -> f64 {
-    let apart = y.sqrt() - f.sqrt();
-    if f > 0.0 { 4.0 * apart * apart / f.sqrt() } else { f64::NAN }
+pub(super) fn tweedie_deviance(f: f64, y: f64) -> f64 {
+    let difference = y.sqrt() - f.sqrt();
+    if f > 0.0 { 4.0 * difference * difference / f.sqrt() } else { f64::NAN }
 }
 
 pub(super) fn pinball<const PERCENT: u8>(f: f64, y: f64) -> f64 {

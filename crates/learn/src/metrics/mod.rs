@@ -8,57 +8,62 @@
 //! * `scoring` produces the scores, and `program` runs the evaluation over shards.
 
 pub mod assess;
-mod beside;
+mod auc;
+mod binary_confusion;
 mod cells;
+mod class_counts;
 mod clusters;
-mod counted;
 mod curves;
-mod decisions;
 mod exchange;
 pub mod fairness;
 pub mod formula;
 pub mod intervals;
+mod learning_to_rank;
+mod lift;
 mod losses;
 mod multiclass;
+mod prediction_profile;
 mod program;
-mod queries;
 mod ranker;
-mod ranking;
+mod registry;
 mod scoring;
 mod sums;
-mod table;
-mod tops;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use curves::Curve;
-pub use decisions::Decisions;
-pub use multiclass::{ClassMetrics, Confusion, MOST_SHOWN};
+pub use binary_confusion::BinaryConfusion;
+pub use curves::EvaluationCurve;
+pub use multiclass::{ClassMetrics, ConfusionMatrix, MAX_CONFUSION_CLASSES};
 pub use program::{DEFAULT_PER_PASS, build};
-pub use table::{LATER, Metric, all, canonical_name, instead, known, negated, of, usual};
+pub use registry::{
+    MetricDefinition, UNIMPLEMENTED_METRICS, all_metrics, canonical_name, default_metric_names, find_negated_metric,
+    metric_names, metrics_for_task, suggest_metrics,
+};
 
 use crate::statistics::profile::ColumnProfile;
-use crate::task::Task;
-use crate::trees::objective::Objective;
+use crate::task::PredictionTask;
+use crate::trees::objective::TreeObjective;
 
 /// Converts a metric value to the mean loss of an objective. Returns `None` if the metric does not determine that loss.
-pub fn as_loss(metric: &str, value: f64, objective: Objective) -> Option<f64> {
+pub fn as_loss(metric: &str, value: f64, objective: TreeObjective) -> Option<f64> {
     match (objective, metric) {
-        (Objective::Binary(_) | Objective::Multiclass(_), "log_loss") | (Objective::Absolute(_), "mae") => Some(value),
-        (Objective::SquaredError(_), "mse") => Some(0.5 * value),
-        (Objective::SquaredError(_), "rmse") => Some(0.5 * value * value),
+        (TreeObjective::Binary(_) | TreeObjective::Multiclass(_), "log_loss") | (TreeObjective::Absolute(_), "mae") => {
+            Some(value)
+        }
+        (TreeObjective::SquaredError(_), "mse") => Some(0.5 * value),
+        (TreeObjective::SquaredError(_), "rmse") => Some(0.5 * value * value),
         _ => None,
     }
 }
 
 /// Returns the metrics that approach 1 only if a model is nearly always right, even when a class is rare.
-pub fn telling(task: Task) -> &'static [&'static str] {
+pub fn imbalance_robust_metrics(task: PredictionTask) -> &'static [&'static str] {
     match task {
-        Task::Binary => &["auc", "pr_auc"],
-        Task::Multiclass => &["f1_macro"],
-        Task::Regression => &["r2"],
+        PredictionTask::Binary => &["auc", "pr_auc"],
+        PredictionTask::Multiclass => &["f1_macro"],
+        PredictionTask::Regression => &["r2"],
         _ => &[],
     }
 }
@@ -78,10 +83,10 @@ pub struct MetricsOutput {
     pub classes: BTreeMap<String, Vec<ClassMetrics>>,
     /// The confusion matrix of each split, for models with 2 to [`MAX_CONFUSION_CLASSES`] classes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub confusion: BTreeMap<String, Confusion>,
+    pub confusion: BTreeMap<String, ConfusionMatrix>,
     /// The evaluation curves of the held-out rows, or of the training rows if there are no held-out rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub curves: BTreeMap<String, Curve>,
+    pub curves: BTreeMap<String, EvaluationCurve>,
     /// Profiles of the model's predictions on a sample of the training rows, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictions: Option<Vec<ColumnProfile>>,

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::sums::{Sums, surprise};
-use super::table::Outcome;
-use crate::algorithm::Merge as _;
-use crate::model::likeliest;
-use crate::statistics::compensated::Compensated;
+use super::registry::MetricOutcome;
+use super::sums::{MetricSums, negative_log_likelihood};
+use crate::algorithm::MergeablePartial as _;
+use crate::model::most_probable_class;
+use crate::statistics::compensated::CompensatedSum;
 
 /// The maximum number of classes for which a result includes the confusion matrix. Larger matrices are too big to read.
-pub const MOST_SHOWN: usize = 100;
+pub const MAX_CONFUSION_CLASSES: usize = 100;
 
 /// The metrics of one class.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct ClassMetrics {
 
 /// The confusion matrix of one data split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Confusion {
+pub struct ConfusionMatrix {
     /// The class names, in the order of the rows and columns of the matrix.
     pub classes: Vec<String>,
     /// One row per true class and one column per predicted class. Each cell is a total weight, or a count if there are
@@ -57,16 +57,16 @@ fn write_counts<S: Serializer>(counts: &[Vec<f64>], serializer: S) -> Result<S::
 }
 
 /// Accumulates the multiclass sums of one data split in one shard.
-pub(super) struct Tally {
+pub(super) struct MulticlassAccumulator {
     classes: usize,
-    sums: Sums,
-    confusion: BTreeMap<u32, Compensated>,
+    sums: MetricSums,
+    confusion: BTreeMap<u32, CompensatedSum>,
 }
 
-impl Tally {
+impl MulticlassAccumulator {
     /// Creates an empty accumulator for `classes` classes.
     pub fn new(classes: usize) -> Self {
-        Self { classes, sums: Sums::empty(), confusion: BTreeMap::new() }
+        Self { classes, sums: MetricSums::empty(), confusion: BTreeMap::new() }
     }
 
     /// Adds a row, given its class probabilities, the index of its true class and its weight.
@@ -83,44 +83,44 @@ impl Tally {
         sums.faults.weight += u64::from(!good_weight);
         if good_target && good_scores && good_weight {
             sums.weight.add(weight);
-            sums.loss.add(weight * surprise(probabilities[class]));
+            sums.loss.add(weight * negative_log_likelihood(probabilities[class]));
             // Find the rank of the true class. Among equally probable classes, the lower index ranks first.
             let is_before =
                 |(other, p): &(usize, &f64)| **p > probabilities[class] || (**p == probabilities[class] && *other < class);
-            if let Some(place) = sums.places.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
-                place.add(weight);
+            if let Some(rank_weight) = sums.places.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
+                rank_weight.add(weight);
             }
-            let cell = class * self.classes + likeliest(probabilities);
+            let cell = class * self.classes + most_probable_class(probabilities);
             self.confusion.entry(cell as u32).or_default().add(weight);
         }
     }
 
     /// Returns the sums over all added rows.
-    pub fn finish(mut self) -> Sums {
+    pub fn finish(mut self) -> MetricSums {
         self.sums.confusion = self.confusion.into_iter().collect();
         self.sums
     }
 }
 
 /// A function that computes a per-class metric, or `None` if it is undefined.
-type OfClass = fn(&Table, usize) -> Option<f64>;
+type PerClassMetric = fn(&ConfusionTotals, usize) -> Option<f64>;
 
 /// The diagonal, row sums and column sums of a confusion matrix.
-pub(super) struct Table {
+pub(super) struct ConfusionTotals {
     /// The total weight of all rows.
     weight: f64,
     /// The weight of the correctly predicted rows of each class.
-    hits: Vec<f64>,
+    correct: Vec<f64>,
     /// The weight of the rows of each true class.
     actual: Vec<f64>,
     /// The weight of the rows of each predicted class.
     predicted: Vec<f64>,
 }
 
-impl Table {
+impl ConfusionTotals {
     /// Computes the totals from the sums of a split with `classes` classes.
-    pub fn new(sums: &Sums, classes: usize) -> Self {
-        let [mut hits, mut actual, mut predicted] = [(); 3].map(|()| vec![Compensated::default(); classes]);
+    pub fn new(sums: &MetricSums, classes: usize) -> Self {
+        let [mut hits, mut actual, mut predicted] = [(); 3].map(|()| vec![CompensatedSum::default(); classes]);
         for (line, column, weight) in cells(sums, classes) {
             if line == column {
                 hits[line].merge(weight);
@@ -128,68 +128,73 @@ impl Table {
             actual[line].merge(weight);
             predicted[column].merge(weight);
         }
-        let values = |sums: Vec<Compensated>| sums.into_iter().map(Compensated::value).collect();
-        Self { weight: sums.weight.value(), hits: values(hits), actual: values(actual), predicted: values(predicted) }
+        let values = |sums: Vec<CompensatedSum>| sums.into_iter().map(CompensatedSum::value).collect();
+        Self { weight: sums.weight.value(), correct: values(hits), actual: values(actual), predicted: values(predicted) }
     }
 
     fn classes(&self) -> usize {
-        self.hits.len()
+        self.correct.len()
     }
 
     /// Returns the precision of a class, or `None` if it is never predicted.
     pub fn precision(&self, class: usize) -> Option<f64> {
-        ratio(self.hits[class], self.predicted[class])
+        ratio(self.correct[class], self.predicted[class])
     }
 
     /// Returns the recall of a class, or `None` if it has no rows.
     pub fn recall(&self, class: usize) -> Option<f64> {
-        ratio(self.hits[class], self.actual[class])
+        ratio(self.correct[class], self.actual[class])
     }
 
     /// Returns the F1 score of a class, or `None` if it has no rows and is never predicted.
     pub fn f1(&self, class: usize) -> Option<f64> {
         // Halve before adding, because the sum of two weights could overflow.
-        ratio(self.hits[class], 0.5 * self.actual[class] + 0.5 * self.predicted[class])
+        ratio(self.correct[class], 0.5 * self.actual[class] + 0.5 * self.predicted[class])
     }
 
     /// Returns the weighted fraction of correctly predicted rows.
-    pub fn accuracy(&self) -> Outcome {
-        Ok(Compensated::of(self.hits.iter().copied()).value() / self.weight)
+    pub fn accuracy(&self) -> MetricOutcome {
+        Ok(CompensatedSum::from_terms(self.correct.iter().copied()).value() / self.weight)
     }
 
     /// Returns the multiclass Matthews correlation coefficient (Gorodkin 2004), or 0 if the labels or the predictions
     /// are constant.
-    pub fn mcc(&self) -> Outcome {
-        let chance =
-            |a: &[f64], b: &[f64]| Compensated::of(a.iter().zip(b).map(|(a, b)| a / self.weight * (b / self.weight))).value();
-        let spread = (1.0 - chance(&self.actual, &self.actual)) * (1.0 - chance(&self.predicted, &self.predicted));
-        Ok(if spread > 0.0 { (self.accuracy()? - chance(&self.actual, &self.predicted)) / spread.sqrt() } else { 0.0 })
+    pub fn mcc(&self) -> MetricOutcome {
+        let chance = |a: &[f64], b: &[f64]| {
+            CompensatedSum::from_terms(a.iter().zip(b).map(|(a, b)| a / self.weight * (b / self.weight))).value()
+        };
+        let variance_product = (1.0 - chance(&self.actual, &self.actual)) * (1.0 - chance(&self.predicted, &self.predicted));
+        Ok(if variance_product > 0.0 {
+            (self.accuracy()? - chance(&self.actual, &self.predicted)) / variance_product.sqrt()
+        } else {
+            0.0
+        })
     }
 
     /// Returns the mean recall of the classes that have rows, like scikit-learn's `balanced_accuracy_score`.
-    pub fn balanced_accuracy(&self) -> Outcome {
+    pub fn balanced_accuracy(&self) -> MetricOutcome {
         average((0..self.classes()).filter_map(|c| Some((self.recall(c)?, 1.0))))
     }
 
     /// Returns the unweighted mean over the classes that have rows or are predicted. Undefined values count as 0.
     ///
     /// This and the weighted average follow scikit-learn's `precision_recall_fscore_support` with `zero_division=0`.
-    pub fn plain(&self, of: OfClass) -> Outcome {
-        let met = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
-        average(met.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
+    pub fn macro_average(&self, of: PerClassMetric) -> MetricOutcome {
+        let present = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
+        average(present.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
     }
 
     /// Returns the mean over the classes that have rows, weighted by support.
-    pub fn weighted(&self, of: OfClass) -> Outcome {
-        let there = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
-        average(there.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
+    pub fn weighted_average(&self, of: PerClassMetric) -> MetricOutcome {
+        let present = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
+        average(present.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
     }
 
     /// Returns the mean one-vs-rest AUC, like scikit-learn's `roc_auc_score(multi_class="ovr")`. `area` returns the AUC
     /// of one class.
     ///
     /// The unweighted mean requires rows of every class. The weighted mean skips classes without rows.
-    pub fn area(&self, weighted: bool, area: impl Fn(usize) -> Result<f64, &'static str>) -> Outcome {
+    pub fn one_vs_rest_auc(&self, weighted: bool, area: impl Fn(usize) -> Result<f64, &'static str>) -> MetricOutcome {
         let mut areas = Vec::with_capacity(self.classes());
         for class in 0..self.classes() {
             match self.actual[class] {
@@ -202,44 +207,44 @@ impl Table {
     }
 
     /// Returns the metrics of each class.
-    pub fn classes_of(&self, names: &[String]) -> Vec<ClassMetrics> {
-        let of = |(c, name): (usize, &String)| ClassMetrics {
+    pub fn per_class_metrics(&self, names: &[String]) -> Vec<ClassMetrics> {
+        let class_metrics = |(c, name): (usize, &String)| ClassMetrics {
             class: name.clone(),
             precision: self.precision(c),
             recall: self.recall(c),
             f1: self.f1(c),
             support: self.actual[c],
         };
-        names.iter().enumerate().map(of).collect()
+        names.iter().enumerate().map(class_metrics).collect()
     }
 
     /// Returns the dense confusion matrix with class names, or `None` if there are more than [`MAX_CONFUSION_CLASSES`]
     /// classes.
-    pub fn confusion(&self, sums: &Sums, names: &[String]) -> Option<Confusion> {
+    pub fn confusion(&self, sums: &MetricSums, names: &[String]) -> Option<ConfusionMatrix> {
         let classes = self.classes();
-        if classes > MOST_SHOWN {
+        if classes > MAX_CONFUSION_CLASSES {
             return None;
         }
         let mut counts = vec![vec![0.0; classes]; classes];
         for (line, column, weight) in cells(sums, classes) {
             counts[line][column] = weight.value();
         }
-        Some(Confusion { classes: names.to_vec(), counts })
+        Some(ConfusionMatrix { classes: names.to_vec(), counts })
     }
 }
 
 /// Returns the non-empty cells as (true class, predicted class, weight).
-fn cells(sums: &Sums, classes: usize) -> impl Iterator<Item = (usize, usize, Compensated)> {
+fn cells(sums: &MetricSums, classes: usize) -> impl Iterator<Item = (usize, usize, CompensatedSum)> {
     sums.confusion.iter().map(move |(cell, weight)| (*cell as usize / classes, *cell as usize % classes, *weight))
 }
 
-fn ratio(part: f64, whole: f64) -> Option<f64> {
-    (whole > 0.0).then(|| part / whole)
+fn ratio(part: f64, total: f64) -> Option<f64> {
+    (total > 0.0).then(|| part / total)
 }
 
 /// Returns the weighted mean of (value, weight) pairs.
 fn average(values: impl Iterator<Item = (f64, f64)>) -> Result<f64, &'static str> {
-    let (mut sum, mut weight) = (Compensated::default(), Compensated::default());
+    let (mut sum, mut weight) = (CompensatedSum::default(), CompensatedSum::default());
     for (value, w) in values {
         sum.add(value * w);
         weight.add(w);
@@ -252,8 +257,8 @@ mod tests {
     use super::*;
 
     /// Returns the sums of four classes, the last of which has no rows. The last row has a tie.
-    fn sums() -> Sums {
-        let mut tally = Tally::new(4);
+    fn sums() -> MetricSums {
+        let mut tally = MulticlassAccumulator::new(4);
         for (probabilities, target) in
             [([0.7, 0.2, 0.1, 0.0], 0.0), ([0.3, 0.4, 0.3, 0.0], 0.0), ([0.1, 0.8, 0.1, 0.0], 1.0), ([0.4, 0.2, 0.4, 0.0], 2.0)]
         {
@@ -263,41 +268,41 @@ mod tests {
     }
 
     #[test]
-    fn averages_are_over_classes_that_are_met() {
+    fn averages_cover_only_classes_that_occur() {
         let sums = sums();
-        let table = Table::new(&sums, 4);
+        let table = ConfusionTotals::new(&sums, 4);
         assert_eq!(table.accuracy(), Ok(0.5));
         assert_eq!(table.balanced_accuracy(), Ok(0.5));
         // F1: 2/(2 + 2), 2/(1 + 2), 0.
-        assert_eq!(table.plain(Table::f1), Ok((0.5 + 2.0 / 3.0) / 3.0));
-        assert_eq!(table.plain(Table::precision), Ok((0.5 + 0.5) / 3.0));
-        assert_eq!(table.plain(Table::recall), Ok((0.5 + 1.0) / 3.0));
-        assert_eq!(table.weighted(Table::recall), Ok(0.5));
-        assert_eq!(table.area(false, |_| Ok(1.0)), Err("a class has no rows in this split"));
-        assert_eq!(table.area(true, |c| Ok([0.5, 1.0, 0.0, 9.0][c])), Ok((0.5 * 2.0 + 1.0) / 4.0));
+        assert_eq!(table.macro_average(ConfusionTotals::f1), Ok((0.5 + 2.0 / 3.0) / 3.0));
+        assert_eq!(table.macro_average(ConfusionTotals::precision), Ok((0.5 + 0.5) / 3.0));
+        assert_eq!(table.macro_average(ConfusionTotals::recall), Ok((0.5 + 1.0) / 3.0));
+        assert_eq!(table.weighted_average(ConfusionTotals::recall), Ok(0.5));
+        assert_eq!(table.one_vs_rest_auc(false, |_| Ok(1.0)), Err("a class has no rows in this split"));
+        assert_eq!(table.one_vs_rest_auc(true, |c| Ok([0.5, 1.0, 0.0, 9.0][c])), Ok((0.5 * 2.0 + 1.0) / 4.0));
     }
 
     #[test]
-    fn a_class_that_is_not_met_has_no_values() {
+    fn a_class_that_never_occurs_has_undefined_metrics() {
         let names = ["a", "b", "c", "d"].map(str::to_owned);
         let sums = sums();
-        let table = Table::new(&sums, 4);
-        let classes = table.classes_of(&names);
+        let table = ConfusionTotals::new(&sums, 4);
+        let classes = table.per_class_metrics(&names);
         let values = |c: &ClassMetrics| (c.precision, c.recall, c.f1, c.support);
         assert_eq!(values(&classes[2]), (None, Some(0.0), Some(0.0), 1.0));
         assert_eq!(values(&classes[3]), (None, None, None, 0.0));
         let confusion = table.confusion(&sums, &names).expect("four classes are shown");
         let text = serde_json::to_string(&confusion).expect("plain data");
         assert_eq!(text, r#"{"classes":["a","b","c","d"],"counts":[[1,1,0,0],[0,1,0,0],[1,0,0,0],[0,0,0,0]]}"#);
-        assert_eq!(serde_json::from_str::<Confusion>(&text).expect("the JSON round-trips"), confusion);
-        let many = vec![String::new(); MOST_SHOWN + 1];
-        let empty = Tally::new(many.len()).finish();
-        assert!(Table::new(&empty, many.len()).confusion(&empty, &many).is_none());
+        assert_eq!(serde_json::from_str::<ConfusionMatrix>(&text).expect("the JSON round-trips"), confusion);
+        let many = vec![String::new(); MAX_CONFUSION_CLASSES + 1];
+        let empty = MulticlassAccumulator::new(many.len()).finish();
+        assert!(ConfusionTotals::new(&empty, many.len()).confusion(&empty, &many).is_none());
     }
 
     #[test]
-    fn rows_that_cannot_be_measured_are_counted() {
-        let mut tally = Tally::new(2);
+    fn invalid_rows_are_counted() {
+        let mut tally = MulticlassAccumulator::new(2);
         for target in [-1.0, 0.5, 2.0, f64::NAN, f64::INFINITY] {
             tally.add(&[0.5, 0.5], target, 1.0);
         }

@@ -9,13 +9,13 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
+use super::auc::{KeyRange, SpanEntries, ThresholdScan};
 use super::cells::{ScoreCell, count_buckets};
-use super::ranking::{Entries, KeyRange, Scan};
-use super::sums::Scored;
-use crate::algorithm::{LearnError, Merge};
+use super::sums::ScoredRows;
+use crate::algorithm::{LearnError, MergeablePartial};
 use crate::program::reduce_scatter::ShuffleCapacity;
-use crate::statistics::compensated::Compensated;
-use crate::statistics::{Runs, merge_runs};
+use crate::statistics::compensated::CompensatedSum;
+use crate::statistics::{SortedRuns, merge_runs};
 
 /// The work of a step on one key range. The tasks of a step are ordered by ranking and key, and are numbered in that order.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -31,8 +31,8 @@ pub(super) struct RankTask {
 /// The contribution of some shards to one task.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RankPiece {
-    Histogram(Runs<u32, ScoreCell>),
-    Entries(Entries),
+    Histogram(SortedRuns<u32, ScoreCell>),
+    Entries(SpanEntries),
     /// Pieces of different kinds were merged.
     Mismatch,
 }
@@ -41,7 +41,7 @@ impl AddAssign for RankPiece {
     fn add_assign(&mut self, right: Self) {
         match (self, right) {
             (RankPiece::Histogram(left), RankPiece::Histogram(right)) => merge_runs(left, right),
-            (RankPiece::Entries(left), RankPiece::Entries(right)) if left.is_like(&right) => left.merge(right),
+            (RankPiece::Entries(left), RankPiece::Entries(right)) if left.is_same_variant(&right) => left.merge(right),
             (left, _) => *left = RankPiece::Mismatch,
         }
     }
@@ -51,18 +51,18 @@ impl AddAssign for RankPiece {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RankResult {
     Cells(Vec<ScoreCell>),
-    Scan(Box<Scan>),
+    Scan(Box<ThresholdScan>),
 }
 
 /// The pieces of the tasks that have rows, by task number.
-pub(super) type RankPieces = Runs<u32, RankPiece>;
+pub(super) type RankPieces = SortedRuns<u32, RankPiece>;
 /// The tasks to reduce, by task number. A task that collects a span includes the scan state at the top of that span.
-pub(super) type RankRequest = Vec<(u32, Option<Scan>)>;
+pub(super) type RankRequest = Vec<(u32, Option<ThresholdScan>)>;
 /// Outcomes by task number.
 pub(super) type RankResults = Vec<(u32, RankResult)>;
 
 /// Computes the pieces of one shard. `scored` returns the shard's rows of a ranking.
-pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> Option<Scored<'a>>) -> RankPieces {
+pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> Option<ScoredRows<'a>>) -> RankPieces {
     let (mut pieces, mut next) = (Vec::new(), 0);
     for tasks in tasks.chunk_by(|a, b| a.ranking == b.ranking) {
         let numbers = next..next + tasks.len() as u32;
@@ -75,7 +75,7 @@ pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> O
                 pieces.extend(found.map(|(number, cells)| (number, RankPiece::Histogram(cells))));
             }
             None => {
-                let found = numbers.zip(Entries::collect(&ranges, tasks[0].is_unweighted, &scored));
+                let found = numbers.zip(SpanEntries::collect(&ranges, tasks[0].is_unweighted, &scored));
                 let found = found.filter(|(_, entries)| !entries.is_empty());
                 pieces.extend(found.map(|(number, entries)| (number, RankPiece::Entries(entries))));
             }
@@ -89,10 +89,10 @@ pub(super) fn reduce_pieces(request: RankRequest, pieces: RankPieces) -> Result<
     if !request.iter().map(|(number, _)| number).eq(pieces.iter().map(|(number, _)| number)) {
         return Err(create_mismatch_error());
     }
-    let reduce = |((number, start), (_, piece)): ((u32, Option<Scan>), (u32, RankPiece))| match (start, piece) {
+    let reduce = |((number, start), (_, piece)): ((u32, Option<ThresholdScan>), (u32, RankPiece))| match (start, piece) {
         (None, RankPiece::Histogram(cells)) => Ok((number, RankResult::Cells(cells.into_iter().map(|(_, cell)| cell).collect()))),
         (Some(mut scan), RankPiece::Entries(entries)) => {
-            scan.take(&entries);
+            scan.add_entries(&entries);
             Ok((number, RankResult::Scan(Box::new(scan))))
         }
         _ => Err(create_mismatch_error()),
@@ -110,7 +110,7 @@ pub(super) struct RankingCells {
     pub ranking: usize,
     pub is_unweighted: bool,
     /// The scan before the first row.
-    pub start: Scan,
+    pub start: ThresholdScan,
     /// In ascending order.
     pub cells: Vec<ScoreCell>,
 }
@@ -120,7 +120,7 @@ struct RankSpan {
     task: RankTask,
     max_keys: u64,
     /// The scan at the top of the span, and at its bottom once the span is done.
-    scan: Scan,
+    scan: ThresholdScan,
     is_done: bool,
 }
 
@@ -129,7 +129,7 @@ pub(super) struct PlannedTask {
     pub task: RankTask,
     /// An upper bound of the keys that it collects, or 0 for a histogram.
     pub max_keys: u64,
-    pub start: Option<Scan>,
+    pub start: Option<ThresholdScan>,
 }
 
 /// The coordinator's state while a set of rankings is being sorted.
@@ -160,7 +160,7 @@ impl RankProgress {
         }
         for RankingCells { ranking, is_unweighted, start, cells } in std::mem::take(&mut self.rankings) {
             let (mut spans, mut positive, mut negative) =
-                (Vec::<RankSpan>::new(), Compensated::default(), Compensated::default());
+                (Vec::<RankSpan>::new(), CompensatedSum::default(), CompensatedSum::default());
             for cell in cells.iter().rev() {
                 match spans.last_mut() {
                     Some(span) if span.max_keys + cell.max_keys() <= self.limit => {
@@ -184,15 +184,15 @@ impl RankProgress {
     /// Returns the positions of the spans of the next step: as many as fit, and at least one.
     fn select_spans(&self) -> Vec<usize> {
         let pending = || self.spans.iter().enumerate().filter(|(_, span)| !span.is_done);
-        let room = self.capacity.rows_per_step(self.limit).max(1);
+        let max_step_keys = self.capacity.rows_per_step(self.limit).max(1);
         // If the table is sorted by score, adjacent spans are on the same worker. Evenly spaced spans use all workers.
-        let steps = pending().map(|(_, span)| span.max_keys).sum::<u64>().div_ceil(room);
+        let steps = pending().map(|(_, span)| span.max_keys).sum::<u64>().div_ceil(max_step_keys);
         let stride = if self.capacity.workers > 1 { steps.max(1) as usize } else { 1 };
         let mut keys = 0;
         let fits = |(_, span): &(usize, &RankSpan)| {
             let is_first = keys == 0;
             keys += span.max_keys;
-            is_first || keys <= room
+            is_first || keys <= max_step_keys
         };
         pending().step_by(stride).take_while(fits).map(|(position, _)| position).collect()
     }
@@ -245,7 +245,7 @@ impl RankProgress {
     }
 
     /// Appends the finished spans to the scans of their rankings, from the highest scores down.
-    pub fn append_to(&self, scans: &mut [Scan]) {
+    pub fn append_to(&self, scans: &mut [ThresholdScan]) {
         self.spans.iter().rev().for_each(|span| scans[span.task.ranking].append(&span.scan));
     }
 }

@@ -6,105 +6,107 @@ use std::ops::Range;
 use serde::Deserialize;
 
 use crate::algorithm::LearnError;
-use crate::kernels::Design;
-use crate::model::{Model, Score, Task};
+use crate::kernels::DesignMatrix;
+use crate::model::{Model, ModelScorer, PredictionTask};
 use crate::program::ProgramSpec;
-use crate::shard::{EncodedShard, Schema, Segment};
-use crate::statistics::numbers;
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
+use crate::statistics::numeric_values;
 
 /// The number of classes that are ranked at a time. A worker caches the scores of these classes.
-pub(super) const GROUP: usize = 16;
+pub(super) const CLASSES_PER_GROUP: usize = 16;
 /// The maximum number of scores computed in one batch.
-const BLOCK: usize = 1 << 19;
+const SCORES_PER_BATCH: usize = 1 << 19;
 
 /// The names of the score columns: a single one, or one per class.
 #[derive(Deserialize)]
 #[serde(untagged)]
-pub(super) enum Names {
+pub(super) enum ScoreColumnNames {
     One(String),
     Many(Vec<String>),
 }
 
-enum Source {
-    Model(Box<dyn Score>),
+enum ScoreSource {
+    Model(Box<dyn ModelScorer>),
     /// Numeric columns of the shards.
     Columns(Vec<usize>),
 }
 
 /// For each data split, true if it is evaluated.
-pub(super) type Segments = [bool; Segment::ALL.len()];
+pub(super) type SplitSelection = [bool; DataSplit::ALL.len()];
 
 /// Parses the names of data splits. An empty list selects all splits.
-pub(super) fn segments(names: &[String]) -> Result<Segments, LearnError> {
-    let mut out = [names.is_empty(); Segment::ALL.len()];
+pub(super) fn parse_splits(names: &[String]) -> Result<SplitSelection, LearnError> {
+    let mut out = [names.is_empty(); DataSplit::ALL.len()];
     for name in names {
-        let unknown = || wrong("segments", format!("unknown split `{name}`; use train, validation or test"));
-        out[Segment::of_name(name).ok_or_else(unknown)? as usize] = true;
+        let unknown = || invalid_param("segments", format!("unknown split `{name}`; use train, validation or test"));
+        out[DataSplit::from_name(name).ok_or_else(unknown)? as usize] = true;
     }
     Ok(out)
 }
 
 /// Produces the scores of the rows to evaluate.
-pub(super) struct Scoring {
-    source: Source,
-    schema: Schema,
+pub(super) struct EvaluationScorer {
+    source: ScoreSource,
+    schema: EncodedSchema,
     /// The data splits whose rows are scored.
-    pub segments: Segments,
+    pub segments: SplitSelection,
     /// The number of scores per row: one, or one probability per class.
     pub outputs: usize,
 }
 
 /// The cached scores of a shard for the group of classes that begins at `first`, stored class by class.
-pub(super) struct Kept {
+pub(super) struct CachedScores {
     pub first: usize,
     pub scores: Vec<f64>,
 }
 
-impl Scoring {
+impl EvaluationScorer {
     /// Creates a scorer from either a model or score columns.
     pub fn new(
         spec: &ProgramSpec,
-        task: Task,
+        task: PredictionTask,
         model: Option<&Model>,
-        columns: Option<&Names>,
-        segments: Segments,
+        columns: Option<&ScoreColumnNames>,
+        segments: SplitSelection,
     ) -> Result<Self, LearnError> {
         let schema = spec.schema.clone();
         let (source, outputs) = match (model, columns) {
             (Some(model), None) => {
                 if model.task() != task {
-                    let (task, own) = (task.name(), model.task().name());
-                    return Err(wrong("task", format!("the model's task is {own}, not {task}")));
+                    let (task, model_task) = (task.name(), model.task().name());
+                    return Err(invalid_param("task", format!("the model's task is {model_task}, not {task}")));
                 }
-                (Source::Model(model.open(&schema)), model.outputs(&schema))
+                (ScoreSource::Model(model.create_scorer(&schema)), model.output_count(&schema))
             }
             (None, Some(names)) => {
-                let columns = places(names, &schema)?;
+                let columns = column_indices(names, &schema)?;
                 let outputs = columns.len();
-                (Source::Columns(columns), outputs)
+                (ScoreSource::Columns(columns), outputs)
             }
-            _ => return Err(wrong("model", "specify either `model` or `scores`".into())),
+            _ => return Err(invalid_param("model", "specify either `model` or `scores`".into())),
         };
-        match (task == Task::Multiclass, outputs) {
+        match (task == PredictionTask::Multiclass, outputs) {
             (false, 1) | (true, 2..) => Ok(Self { source, schema, segments, outputs }),
-            (false, _) => Err(wrong("scores", format!("task {} requires exactly one score column", task.name()))),
-            (true, _) => Err(wrong("scores", "task multiclass requires at least two score columns, one per class".into())),
+            (false, _) => Err(invalid_param("scores", format!("task {} requires exactly one score column", task.name()))),
+            (true, _) => {
+                Err(invalid_param("scores", "task multiclass requires at least two score columns, one per class".into()))
+            }
         }
     }
 
     /// Creates a scorer that reads the scores of all splits from the first `outputs` columns.
-    pub fn of_columns(outputs: usize) -> Self {
-        let source = Source::Columns((0..outputs).collect());
-        Self { source, schema: Schema::default(), segments: [true; Segment::ALL.len()], outputs }
+    pub fn from_leading_columns(outputs: usize) -> Self {
+        let source = ScoreSource::Columns((0..outputs).collect());
+        Self { source, schema: EncodedSchema::default(), segments: [true; DataSplit::ALL.len()], outputs }
     }
 
     /// Returns the group of classes that begins at `first` and is ranked together.
-    pub fn group(&self, first: usize) -> Range<usize> {
-        first..self.outputs.min(first + GROUP)
+    pub fn class_group(&self, first: usize) -> Range<usize> {
+        first..self.outputs.min(first + CLASSES_PER_GROUP)
     }
 
     /// Returns the class names from the schema, or the class indices if the schema has none that fit.
-    pub fn names(&self) -> Vec<String> {
+    pub fn class_names(&self) -> Vec<String> {
         // A binary model has one score but two classes.
         let classes = self.outputs.max(2);
         match self.schema.classes.len() == classes {
@@ -114,9 +116,9 @@ impl Scoring {
     }
 
     /// Returns the row ranges of a shard to score, with adjacent ranges merged.
-    fn spans(&self, shard: &EncodedShard) -> Vec<Range<usize>> {
+    fn scored_ranges(&self, shard: &EncodedShard) -> Vec<Range<usize>> {
         let mut out: Vec<Range<usize>> = Vec::new();
-        for rows in Segment::ALL.into_iter().filter(|segment| self.segments[*segment as usize]).map(|s| shard.range(s)) {
+        for rows in DataSplit::ALL.into_iter().filter(|segment| self.segments[*segment as usize]).map(|s| shard.range(s)) {
             match out.last_mut().filter(|last| last.end == rows.start) {
                 Some(last) => last.end = rows.end,
                 None => out.push(rows),
@@ -127,12 +129,12 @@ impl Scoring {
 
     /// Calls `visit` with the index and scores of every scored row of a shard. Returns `None` if a score column is not
     /// numeric or the shard does not match the model's schema.
-    pub fn each_row(&self, shard: &EncodedShard, mut with: impl FnMut(usize, &[f64])) -> Option<()> {
-        let size = (BLOCK / self.outputs).max(1);
-        for rows in self.spans(shard) {
+    pub fn for_each_row(&self, shard: &EncodedShard, mut visit: impl FnMut(usize, &[f64])) -> Option<()> {
+        let size = (SCORES_PER_BATCH / self.outputs).max(1);
+        for rows in self.scored_ranges(shard) {
             for first in rows.clone().step_by(size) {
                 let scores = self.scores(shard, first..rows.end.min(first + size))?;
-                scores.chunks_exact(self.outputs).enumerate().for_each(|(i, row)| with(first + i, row));
+                scores.chunks_exact(self.outputs).enumerate().for_each(|(i, row)| visit(first + i, row));
             }
         }
         Some(())
@@ -140,21 +142,21 @@ impl Scoring {
 
     /// Computes the scores that a worker caches for a shard: those of one group of classes, with NaN for rows that are
     /// not evaluated. The scores are empty if the shard cannot be scored.
-    pub fn keep(&self, shard: &EncodedShard, first: usize) -> Kept {
+    pub fn compute_cached_scores(&self, shard: &EncodedShard, first: usize) -> CachedScores {
         if self.outputs == 1 {
-            return Kept { first, scores: self.keep_one(shard).unwrap_or_default() };
+            return CachedScores { first, scores: self.score_single_output(shard).unwrap_or_default() };
         }
-        let group = self.group(first);
+        let group = self.class_group(first);
         let mut scores = vec![f64::NAN; group.len() * shard.rows];
-        let done = self.each_row(shard, |row, all| {
+        let done = self.for_each_row(shard, |row, all| {
             all[group.clone()].iter().enumerate().for_each(|(c, score)| scores[c * shard.rows + row] = *score);
         });
-        Kept { first, scores: done.map(|()| scores).unwrap_or_default() }
+        CachedScores { first, scores: done.map(|()| scores).unwrap_or_default() }
     }
 
     /// Computes the scores of a shard with one score per row.
-    fn keep_one(&self, shard: &EncodedShard) -> Option<Vec<f64>> {
-        let spans = self.spans(shard);
+    fn score_single_output(&self, shard: &EncodedShard) -> Option<Vec<f64>> {
+        let spans = self.scored_ranges(shard);
         if spans.first() == Some(&(0..shard.rows)) {
             return self.scores(shard, 0..shard.rows);
         }
@@ -168,9 +170,9 @@ impl Scoring {
     /// Returns the scores of a range of rows, in row-major order.
     fn scores(&self, shard: &EncodedShard, rows: Range<usize>) -> Option<Vec<f64>> {
         match &self.source {
-            Source::Model(model) => self.follows_schema(shard).then(|| model.predict(shard, rows)),
-            Source::Columns(indices) => {
-                let column = |index: &usize| shard.columns.get(*index).and_then(|c| numbers(c, rows.clone()));
+            ScoreSource::Model(model) => self.matches_schema(shard).then(|| model.predict(shard, rows)),
+            ScoreSource::Columns(indices) => {
+                let column = |index: &usize| shard.columns.get(*index).and_then(|c| numeric_values(c, rows.clone()));
                 let columns = indices.iter().map(column).collect::<Option<Vec<_>>>()?;
                 if let [one] = &columns[..] {
                     return Some(one.to_vec());
@@ -180,26 +182,26 @@ impl Scoring {
         }
     }
 
-    fn follows_schema(&self, shard: &EncodedShard) -> bool {
+    fn matches_schema(&self, shard: &EncodedShard) -> bool {
         let offsets = shard.offset.as_ref().is_none_or(|o| o.len() == shard.rows);
-        offsets && Design::new(&self.schema, shard, 0..shard.rows).is_ok()
+        offsets && DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_ok()
     }
 }
 
 /// Returns the indices of the named columns in the schema.
-fn places(names: &Names, schema: &Schema) -> Result<Vec<usize>, LearnError> {
+fn column_indices(names: &ScoreColumnNames, schema: &EncodedSchema) -> Result<Vec<usize>, LearnError> {
     let names = match names {
-        Names::One(name) => std::slice::from_ref(name),
-        Names::Many(names) => names,
+        ScoreColumnNames::One(name) => std::slice::from_ref(name),
+        ScoreColumnNames::Many(names) => names,
     };
-    let place = |name: &String| {
+    let index_of = |name: &String| {
         let found = schema.features.iter().position(|f| f.name == *name);
-        found.ok_or_else(|| wrong("scores", format!("there is no column `{name}`")))
+        found.ok_or_else(|| invalid_param("scores", format!("there is no column `{name}`")))
     };
-    names.iter().map(place).collect()
+    names.iter().map(index_of).collect()
 }
 
 /// Creates the error for an invalid parameter.
-pub(super) fn wrong(name: &str, message: String) -> LearnError {
+pub(super) fn invalid_param(name: &str, message: String) -> LearnError {
     LearnError::param(name, message)
 }

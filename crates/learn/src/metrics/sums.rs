@@ -5,23 +5,23 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::curves::Shape;
-use super::decisions::Decisions;
-use super::table::Outcome;
-use crate::algorithm::Merge;
-use crate::kernels::level::{Kernel, Level, Vector};
+use super::binary_confusion::BinaryConfusion;
+use super::curves::CurveAccumulator;
+use super::registry::MetricOutcome;
+use crate::algorithm::MergeablePartial;
+use crate::kernels::simd::{SimdKernel, SimdLevel, SimdVector};
 use crate::math;
-use crate::model::Task;
-use crate::statistics::compensated::Compensated;
-use crate::statistics::{Runs, merge_runs};
+use crate::model::PredictionTask;
+use crate::statistics::compensated::CompensatedSum;
+use crate::statistics::{SortedRuns, merge_runs};
 
 /// The number of probability bins for the calibration error.
-const BINS: usize = 10;
+const CALIBRATION_BINS: usize = 10;
 /// The largest k for top-k accuracy.
-const TOP: usize = 5;
+const MAX_TOP_K: usize = 5;
 
 /// The scores, targets and weights of one data split in one shard.
-pub(super) struct Scored<'a> {
+pub(super) struct ScoredRows<'a> {
     pub scores: &'a [f64],
     pub target: &'a [f64],
     /// The target value that counts as positive: 1, or a class index for one-vs-rest.
@@ -30,7 +30,7 @@ pub(super) struct Scored<'a> {
     pub weight: Option<&'a [f64]>,
 }
 
-impl Scored<'_> {
+impl ScoredRows<'_> {
     /// Returns (score, target, weight) for every row.
     pub fn rows(&self) -> impl Iterator<Item = (f64, f64, f64)> + Clone + '_ {
         let weights = self.weight;
@@ -41,7 +41,7 @@ impl Scored<'_> {
 
 /// The numbers of rows with an invalid target, score or weight. Any such row fails the job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Faults {
+pub(super) struct InvalidRowCounts {
     pub target: u64,
     pub score: u64,
     pub weight: u64,
@@ -49,36 +49,36 @@ pub(super) struct Faults {
 
 /// The sufficient statistics of one data split for all metrics that do not need ranks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Sums {
+pub(super) struct MetricSums {
     pub rows: u64,
     /// True if every weight is 1.
     pub unit: bool,
-    pub faults: Faults,
-    pub weight: Compensated,
-    positive: Compensated,
-    pub loss: Compensated,
-    squared: Compensated,
-    absolute: Compensated,
-    true_positive: Compensated,
-    false_positive: Compensated,
-    correct: Compensated,
-    target: Spread,
+    pub faults: InvalidRowCounts,
+    pub weight: CompensatedSum,
+    positive: CompensatedSum,
+    pub loss: CompensatedSum,
+    squared: CompensatedSum,
+    absolute: CompensatedSum,
+    true_positive: CompensatedSum,
+    false_positive: CompensatedSum,
+    correct: CompensatedSum,
+    target: TargetMoments,
     /// Σ w·(p − y) in each probability bin, for the calibration error.
-    surplus: [f64; BINS],
+    surplus: [f64; CALIBRATION_BINS],
     /// Multiclass only: the weight of the rows whose true class has the highest probability, the second highest, and so
     /// on.
-    pub places: [Compensated; TOP],
+    pub places: [CompensatedSum; MAX_TOP_K],
     /// For each requested metric, the sum of its per-row term, if it has one.
-    pub terms: Vec<Option<Compensated>>,
+    pub terms: Vec<Option<CompensatedSum>>,
     /// The data for the evaluation curves.
-    pub shape: Shape,
+    pub shape: CurveAccumulator,
     /// Multiclass only: the weight of each confusion matrix cell, keyed by `true_class * classes + predicted_class`.
-    pub confusion: Runs<u32, Compensated>,
+    pub confusion: SortedRuns<u32, CompensatedSum>,
 }
 
 /// Weighted mean and sum of squared deviations of the target, over rows whose weight is not 0.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct Spread {
+struct TargetMoments {
     weight: f64,
     mean: f64,
     m2: f64,
@@ -86,40 +86,40 @@ struct Spread {
     max: f64,
 }
 
-impl Default for Spread {
+impl Default for TargetMoments {
     fn default() -> Self {
         Self { weight: 0.0, mean: 0.0, m2: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
     }
 }
 
-impl Spread {
-    fn of(rows: impl Iterator<Item = (f64, f64)> + Clone) -> Self {
+impl TargetMoments {
+    fn from_rows(rows: impl Iterator<Item = (f64, f64)> + Clone) -> Self {
         let mut out = Self::default();
         let used = rows.filter(|(_, w)| *w > 0.0);
         for (y, _) in used.clone() {
             out.min = if y < out.min { y } else { out.min };
             out.max = if y > out.max { y } else { out.max };
         }
-        out.weight = Compensated::of(used.clone().map(|(_, w)| w)).value();
+        out.weight = CompensatedSum::from_terms(used.clone().map(|(_, w)| w)).value();
         if out.min == out.max {
             out.mean = out.min;
         } else if out.weight > 0.0 {
-            out.mean = Compensated::of(used.clone().map(|(y, w)| w * y)).value() / out.weight;
-            out.m2 = Compensated::of(used.map(|(y, w)| w * ((y - out.mean) * (y - out.mean)))).value();
+            out.mean = CompensatedSum::from_terms(used.clone().map(|(y, w)| w * y)).value() / out.weight;
+            out.m2 = CompensatedSum::from_terms(used.map(|(y, w)| w * ((y - out.mean) * (y - out.mean)))).value();
         }
         out
     }
 }
 
-impl Merge for Spread {
+impl MergeablePartial for TargetMoments {
     fn merge(&mut self, right: Self) {
         if self.weight == 0.0 {
             *self = right;
         } else if right.weight > 0.0 {
-            let share = right.weight / (self.weight + right.weight);
+            let right_fraction = right.weight / (self.weight + right.weight);
             let delta = right.mean - self.mean;
-            self.mean += delta * share;
-            self.m2 += right.m2 + delta * delta * (self.weight * share);
+            self.mean += delta * right_fraction;
+            self.m2 += right.m2 + delta * delta * (self.weight * right_fraction);
             self.weight += right.weight;
             self.min = if right.min < self.min { right.min } else { self.min };
             self.max = if right.max > self.max { right.max } else { self.max };
@@ -129,56 +129,56 @@ impl Merge for Spread {
 
 /// Returns −ln of a probability, which is clipped as scikit-learn does for `f64`.
 #[inline(always)]
-pub(super) fn surprise(probability: f64) -> f64 {
-    -math::ln(clipped(probability))
+pub(super) fn negative_log_likelihood(probability: f64) -> f64 {
+    -math::ln(clip_probability(probability))
 }
 
 #[inline(always)]
-fn clipped(probability: f64) -> f64 {
+fn clip_probability(probability: f64) -> f64 {
     let clipped = if probability < f64::EPSILON { f64::EPSILON } else { probability };
     if clipped > 1.0 - f64::EPSILON { 1.0 - f64::EPSILON } else { clipped }
 }
 
 /// A branch-free SIMD kernel for [`MetricSums::from_rows`] on unweighted binary rows, with bit-for-bit identical
 /// results. A hyperparameter search runs it for every trial.
-struct TwoClasses<'a> {
-    cut: f64,
-    errors: bool,
+struct BinarySumsKernel<'a> {
+    threshold: f64,
+    needs_errors: bool,
     scores: &'a [f64],
     target: &'a [f64],
 }
 
-impl Kernel for TwoClasses<'_> {
+impl SimdKernel for BinarySumsKernel<'_> {
     /// `None` if any row is invalid.
-    type Output = Option<Sums>;
+    type Output = Option<MetricSums>;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Option<Sums> {
-        let (mut losses, mut sums) = (vec![0.0; self.scores.len()], Sums::empty());
-        let (mut sound, mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64, 0u64);
+    fn run<V: SimdVector>(self) -> Option<MetricSums> {
+        let (mut losses, mut sums) = (vec![0.0; self.scores.len()], MetricSums::empty());
+        let (mut valid, mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64, 0u64);
         for ((loss, &p), &y) in losses.iter_mut().zip(self.scores).zip(self.target) {
-            *loss = surprise(if y == 1.0 { p } else { 1.0 - p });
-            sound += u64::from(p.is_finite() & ((y == 0.0) | (y == 1.0)));
+            *loss = negative_log_likelihood(if y == 1.0 { p } else { 1.0 - p });
+            valid += u64::from(p.is_finite() & ((y == 0.0) | (y == 1.0)));
             positive += u64::from(y == 1.0);
-            predicted += u64::from(p >= self.cut);
-            both += u64::from((y == 1.0) & (p >= self.cut));
+            predicted += u64::from(p >= self.threshold);
+            both += u64::from((y == 1.0) & (p >= self.threshold));
         }
         let rows = losses.len() as u64;
-        if sound < rows {
+        if valid < rows {
             return None;
         }
-        sums.loss = Compensated::of(losses);
-        for (p, y) in self.scores.iter().zip(if self.errors { self.target } else { &[] }) {
+        sums.loss = CompensatedSum::from_terms(losses);
+        for (p, y) in self.scores.iter().zip(if self.needs_errors { self.target } else { &[] }) {
             sums.squared.add((y - p) * (y - p));
-            sums.surplus[usize::from((p * BINS as f64) as u8).min(BINS - 1)] += p - y;
+            sums.surplus[usize::from((p * CALIBRATION_BINS as f64) as u8).min(CALIBRATION_BINS - 1)] += p - y;
         }
         let counts = [rows, positive, both, predicted - both, rows + 2 * both - positive - predicted];
-        let [weight, positive, true_positive, false_positive, correct] = counts.map(|n| Compensated::of([n as f64]));
-        Some(Sums { rows, weight, positive, true_positive, false_positive, correct, ..sums })
+        let [weight, positive, true_positive, false_positive, correct] = counts.map(|n| CompensatedSum::from_terms([n as f64]));
+        Some(MetricSums { rows, weight, positive, true_positive, false_positive, correct, ..sums })
     }
 }
 
-impl Sums {
+impl MetricSums {
     /// Returns the sums of no rows. `unit` starts as true.
     pub fn empty() -> Self {
         Self { unit: true, ..Self::default() }
@@ -189,42 +189,51 @@ impl Sums {
     /// A row is predicted positive if its score is at least `threshold`. Without a threshold, only the class weights
     /// are summed. If `needs_errors` is false, the sums of the differences between probability and label may be
     /// skipped.
-    pub fn of(task: Task, cut: Option<f64>, errors: bool, scored: &Scored) -> Self {
+    pub fn from_rows(task: PredictionTask, threshold: Option<f64>, needs_errors: bool, scored: &ScoredRows) -> Self {
         let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
-        if let (Task::Binary, Some(cut), true) = (task, cut, unit)
-            && let Some(sums) = Level::detect().run(TwoClasses { cut, errors, scores: scored.scores, target: scored.target })
+        if let (PredictionTask::Binary, Some(threshold), true) = (task, threshold, unit)
+            && let Some(sums) = SimdLevel::detect().run(BinarySumsKernel {
+                threshold,
+                needs_errors,
+                scores: scored.scores,
+                target: scored.target,
+            })
         {
             return sums;
         }
         let mut sums = Self { unit, ..Self::default() };
         for (score, target, weight) in scored.rows() {
             sums.rows += 1;
-            if !sums.fits(task, score, target, weight) {
+            if !sums.validate_row(task, score, target, weight) {
                 continue;
             }
             sums.weight.add(weight);
             let error = target - score;
             sums.squared.add(weight * (error * error));
             match task {
-                Task::Binary | Task::Anomaly => match cut {
-                    Some(cut) => sums.add_class(score, score >= cut, target == 1.0, weight),
+                PredictionTask::Binary | PredictionTask::Anomaly => match threshold {
+                    Some(threshold) => sums.add_binary_row(score, score >= threshold, target == 1.0, weight),
                     None => sums.positive.add(weight * target),
                 },
-                Task::Regression | Task::Multiclass | Task::Ranking | Task::Cluster => sums.absolute.add(weight * error.abs()),
+                PredictionTask::Regression | PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {
+                    sums.absolute.add(weight * error.abs())
+                }
             }
         }
-        if task == Task::Regression {
+        if task == PredictionTask::Regression {
             let usable = scored.rows().filter(|(_, y, w)| y.is_finite() && w.is_finite());
-            sums.target = Spread::of(usable.map(|(_, y, w)| (y, w)));
+            sums.target = TargetMoments::from_rows(usable.map(|(_, y, w)| (y, w)));
         }
         sums
     }
 
     /// Returns true if the row is valid. Otherwise counts it in `faults`.
-    fn fits(&mut self, task: Task, score: f64, target: f64, weight: f64) -> bool {
+    fn validate_row(&mut self, task: PredictionTask, score: f64, target: f64, weight: f64) -> bool {
         let good_target = match task {
-            Task::Binary | Task::Anomaly => target == 0.0 || target == 1.0,
-            Task::Regression | Task::Multiclass | Task::Ranking | Task::Cluster => target.is_finite(),
+            PredictionTask::Binary | PredictionTask::Anomaly => target == 0.0 || target == 1.0,
+            PredictionTask::Regression | PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {
+                target.is_finite()
+            }
         };
         let good_weight = weight >= 0.0 && weight.is_finite();
         self.faults.target += u64::from(!good_target);
@@ -233,9 +242,10 @@ impl Sums {
         good_target && score.is_finite() && good_weight
     }
 
-    fn add_class(&mut self, score: f64, predicted: bool, positive: bool, weight: f64) {
-        self.surplus[((score * BINS as f64) as usize).min(BINS - 1)] += weight * (score - f64::from(u8::from(positive)));
-        self.loss.add(weight * surprise(if positive { score } else { 1.0 - score }));
+    fn add_binary_row(&mut self, score: f64, predicted: bool, positive: bool, weight: f64) {
+        self.surplus[((score * CALIBRATION_BINS as f64) as usize).min(CALIBRATION_BINS - 1)] +=
+            weight * (score - f64::from(u8::from(positive)));
+        self.loss.add(weight * negative_log_likelihood(if positive { score } else { 1.0 - score }));
         self.positive.add(if positive { weight } else { 0.0 });
         self.true_positive.add(if predicted && positive { weight } else { 0.0 });
         self.false_positive.add(if predicted && !positive { weight } else { 0.0 });
@@ -243,7 +253,7 @@ impl Sums {
     }
 
     /// Checks that the total weight is positive and finite, and returns the reason if it is not.
-    pub fn weighs(&self) -> Result<(), &'static str> {
+    pub fn check_total_weight(&self) -> Result<(), &'static str> {
         let weight = self.weight.value();
         match () {
             () if !weight.is_finite() => Err(WEIGHTS_OVERFLOW),
@@ -252,29 +262,29 @@ impl Sums {
         }
     }
 
-    fn mean(&self, sum: Compensated) -> Outcome {
+    fn mean(&self, sum: CompensatedSum) -> MetricOutcome {
         Ok(sum.value() / self.weight.value())
     }
 
-    pub fn mean_loss(&self) -> Outcome {
+    pub fn mean_loss(&self) -> MetricOutcome {
         self.mean(self.loss)
     }
 
-    pub fn mean_square(&self) -> Outcome {
+    pub fn mean_square(&self) -> MetricOutcome {
         self.mean(self.squared)
     }
 
-    pub fn root_mean_square(&self) -> Outcome {
+    pub fn root_mean_square(&self) -> MetricOutcome {
         self.mean_square().map(f64::sqrt)
     }
 
-    pub fn mean_absolute(&self) -> Outcome {
+    pub fn mean_absolute(&self) -> MetricOutcome {
         self.mean(self.absolute)
     }
 
     /// Returns the binary confusion matrix.
-    pub fn decisions(&self) -> Decisions {
-        Decisions {
+    pub fn binary_confusion(&self) -> BinaryConfusion {
+        BinaryConfusion {
             weight: self.weight.value(),
             positive: self.positive.value(),
             true_positive: self.true_positive.value(),
@@ -284,22 +294,22 @@ impl Sums {
     }
 
     /// Returns the weighted absolute percentage error Σ w·|y − f| / Σ w·|y|, given the mean of |y|.
-    pub fn wape(&self, size: f64) -> Outcome {
-        ratio(self.mean_absolute()?, size, "the target is 0 in every row")
+    pub fn wape(&self, mean_absolute_target: f64) -> MetricOutcome {
+        ratio(self.mean_absolute()?, mean_absolute_target, "the target is 0 in every row")
     }
 
     /// Returns the expected calibration error with equal-width bins (Naeini, Cooper and Hauskrecht 2015).
-    pub fn calibration_error(&self) -> Outcome {
-        self.mean(Compensated::of(self.surplus.iter().map(|surplus| surplus.abs())))
+    pub fn calibration_error(&self) -> MetricOutcome {
+        self.mean(CompensatedSum::from_terms(self.surplus.iter().map(|surplus| surplus.abs())))
     }
 
     /// Returns the fraction of rows whose class is among the `k` most probable. `k` is at most [`MAX_TOP_K`].
-    pub fn top(&self, k: usize) -> Outcome {
-        self.mean(Compensated::of(self.places[..k].iter().map(|weight| weight.value())))
+    pub fn top_k_accuracy(&self, k: usize) -> MetricOutcome {
+        self.mean(CompensatedSum::from_terms(self.places[..k].iter().map(|weight| weight.value())))
     }
 
     /// Returns the coefficient of determination, 1 − Σ w·(y − f)² / Σ w·(y − ȳ)².
-    pub fn r2(&self) -> Outcome {
+    pub fn r2(&self) -> MetricOutcome {
         if self.target.min >= self.target.max {
             return Err("the target is constant");
         }
@@ -314,11 +324,11 @@ impl Sums {
 /// The reason reported for every metric when the total weight overflows.
 const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large to represent";
 
-pub(super) fn ratio(part: f64, whole: f64, reason: &'static str) -> Outcome {
-    if whole > 0.0 { Ok(part / whole) } else { Err(reason) }
+pub(super) fn ratio(part: f64, total: f64, reason: &'static str) -> MetricOutcome {
+    if total > 0.0 { Ok(part / total) } else { Err(reason) }
 }
 
-impl Merge for Sums {
+impl MergeablePartial for MetricSums {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
         self.unit &= right.unit;

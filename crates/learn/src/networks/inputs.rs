@@ -5,12 +5,12 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::sparse::SparseInputs;
-use crate::kernels::Design;
-use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
+use crate::kernels::DesignMatrix;
+use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 
 /// The standardization of the numeric features, relative to their stored values.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Scales {
+pub struct InputScales {
     /// The value subtracted from each numeric feature.
     pub centre: Vec<f64>,
     /// The factor applied after centering; 0 for an uninformative feature.
@@ -19,7 +19,7 @@ pub struct Scales {
 
 /// The inputs of some rows, in row-major order.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Inputs {
+pub struct NetworkInputs {
     /// The number of rows.
     pub rows: usize,
     /// The standardized numeric features.
@@ -30,11 +30,12 @@ pub struct Inputs {
     pub sparse: Option<SparseInputs>,
 }
 
-impl Inputs {
+impl NetworkInputs {
     /// Reads some rows of a shard, which must match the schema.
-    pub fn read(schema: &Schema, scales: &Scales, shard: &EncodedShard, rows: Range<usize>) -> Self {
+    pub fn read(schema: &EncodedSchema, scales: &InputScales, shard: &EncodedShard, rows: Range<usize>) -> Self {
         if schema.is_sparse() {
-            let design = Design::new(schema, shard, rows).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
+            let design = DesignMatrix::new(schema, shard, rows)
+                .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
             return Self { rows: design.rows, sparse: Some(SparseInputs::read(&design, scales)), ..Self::default() };
         }
         let numeric = scales.centre.len();
@@ -53,13 +54,15 @@ impl Inputs {
                     let scaled = |x: f64| ((x - centre) * factor) as f32;
                     let to = out.numbers[number..].iter_mut().step_by(numeric);
                     match column {
-                        Column::F32(values) => to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(f64::from(*x))),
-                        Column::F64(values) => to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(*x)),
+                        EncodedColumn::F32(values) => {
+                            to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(f64::from(*x)))
+                        }
+                        EncodedColumn::F64(values) => to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(*x)),
                         _ => {}
                     }
                     number += 1;
                 }
-                (_, Column::Code(codes)) => {
+                (_, EncodedColumn::Code(codes)) => {
                     let to = out.codes[category..].iter_mut().step_by(categories);
                     to.zip(&codes[rows.clone()]).for_each(|(to, code)| *to = *code);
                     category += 1;
@@ -71,22 +74,22 @@ impl Inputs {
     }
 
     /// Returns the rows with the given indices, in that order.
-    pub fn pick(&self, places: &[u32]) -> Self {
-        fn of<T: Copy>(all: &[T], width: usize, places: &[u32]) -> Vec<T> {
+    pub fn take_rows(&self, places: &[u32]) -> Self {
+        fn gather<T: Copy>(all: &[T], width: usize, places: &[u32]) -> Vec<T> {
             let mut out = Vec::with_capacity(width * places.len());
             places.iter().for_each(|place| out.extend_from_slice(&all[*place as usize * width..][..width]));
             out
         }
-        let (numbers, codes) = (self.width(self.numbers.len()), self.width(self.codes.len()));
+        let (numbers, codes) = (self.values_per_row(self.numbers.len()), self.values_per_row(self.codes.len()));
         Self {
             rows: places.len(),
-            numbers: of(&self.numbers, numbers, places),
-            codes: of(&self.codes, codes, places),
-            sparse: self.sparse.as_ref().map(|sparse| sparse.pick(places)),
+            numbers: gather(&self.numbers, numbers, places),
+            codes: gather(&self.codes, codes, places),
+            sparse: self.sparse.as_ref().map(|sparse| sparse.take_rows(places)),
         }
     }
 
-    fn width(&self, all: usize) -> usize {
+    fn values_per_row(&self, all: usize) -> usize {
         all.checked_div(self.rows).unwrap_or(0)
     }
 

@@ -1,31 +1,36 @@
 //! The elementwise parts of a layer: biases, activation functions and their derivatives, and dropout.
 
-use super::shape::Activation;
+use super::layout::ActivationFunction;
 use crate::math;
-use crate::philox::Stream;
+use crate::philox::RandomStream;
 
 /// Initializes every output row with the biases.
-pub fn begin(out: &mut Vec<f32>, rows: usize, biases: &[f32]) {
+pub fn fill_with_biases(out: &mut Vec<f32>, rows: usize, biases: &[f32]) {
     out.clear();
     (0..rows).for_each(|_| out.extend_from_slice(biases));
 }
 
 /// Applies an activation function in place. The values that backpropagation needs are stored in `saved`, where dropout
 /// does not change them.
-pub fn activate(activation: Activation, values: &mut [f32], kept: &mut Vec<f32>) {
-    kept.clear();
+pub fn activate(activation: ActivationFunction, values: &mut [f32], saved: &mut Vec<f32>) {
+    saved.clear();
     match activation {
         // This form preserves NaN, which marks a missing value.
-        Activation::Relu => values.iter_mut().for_each(|x| *x = if *x < 0.0 { 0.0 } else { *x }),
-        Activation::Tanh => {
+        ActivationFunction::Relu => values.iter_mut().for_each(|x| *x = if *x < 0.0 { 0.0 } else { *x }),
+        ActivationFunction::Tanh => {
             values.iter_mut().for_each(|x| *x = math::tanh(f64::from(*x)) as f32);
-            kept.extend_from_slice(values);
+            saved.extend_from_slice(values);
         }
-        Activation::Gelu => {
-            kept.extend_from_slice(values);
+        ActivationFunction::Gelu => {
+            saved.extend_from_slice(values);
             values.iter_mut().for_each(|x| {
-                let own = f64::from(*x);
-                *x = (0.5 * own * (1.0 + math::tanh(Activation::GELU[0] * (own + Activation::GELU[1] * own * own * own)))) as f32;
+                let input = f64::from(*x);
+                *x = (0.5
+                    * input
+                    * (1.0
+                        + math::tanh(
+                            ActivationFunction::GELU[0] * (input + ActivationFunction::GELU[1] * input * input * input),
+                        ))) as f32;
             });
         }
     }
@@ -33,14 +38,14 @@ pub fn activate(activation: Activation, values: &mut [f32], kept: &mut Vec<f32>)
 
 /// Multiplies gradients by the derivative of the activation, given the layer's outputs (`after`) and the values that
 /// [`activate`] saved.
-pub fn slopes(activation: Activation, gradients: &mut [f32], after: &[f32], kept: &[f32]) {
+pub fn backpropagate_activation(activation: ActivationFunction, gradients: &mut [f32], after: &[f32], saved: &[f32]) {
     match activation {
-        Activation::Relu => gradients.iter_mut().zip(after).for_each(|(g, a)| *g = if *a > 0.0 { *g } else { 0.0 }),
-        Activation::Tanh => gradients.iter_mut().zip(kept).for_each(|(g, a)| *g *= 1.0 - a * a),
-        Activation::Gelu => gradients.iter_mut().zip(kept).for_each(|(g, x)| {
+        ActivationFunction::Relu => gradients.iter_mut().zip(after).for_each(|(g, a)| *g = if *a > 0.0 { *g } else { 0.0 }),
+        ActivationFunction::Tanh => gradients.iter_mut().zip(saved).for_each(|(g, a)| *g *= 1.0 - a * a),
+        ActivationFunction::Gelu => gradients.iter_mut().zip(saved).for_each(|(g, x)| {
             let x = f64::from(*x);
-            let t = math::tanh(Activation::GELU[0] * (x + Activation::GELU[1] * x * x * x));
-            let inner = Activation::GELU[0] * (1.0 + 3.0 * Activation::GELU[1] * x * x);
+            let t = math::tanh(ActivationFunction::GELU[0] * (x + ActivationFunction::GELU[1] * x * x * x));
+            let inner = ActivationFunction::GELU[0] * (1.0 + 3.0 * ActivationFunction::GELU[1] * x * x);
             *g = (f64::from(*g) * (0.5 * (1.0 + t) + 0.5 * x * (1.0 - t * t) * inner)) as f32;
         }),
     }
@@ -48,9 +53,9 @@ pub fn slopes(activation: Activation, gradients: &mut [f32], after: &[f32], kept
 
 /// The dropout mask of the hidden layers. It is a pure function of the seed, the epoch, the layer and the row.
 #[derive(Debug, Clone, Copy)]
-pub struct Dropout {
+pub struct DropoutMask {
     /// The fraction of the outputs that are dropped. The others are scaled up to preserve the mean.
-    pub share: f64,
+    pub rate: f64,
     /// The random seed.
     pub seed: u64,
     /// The number of completed epochs.
@@ -59,23 +64,23 @@ pub struct Dropout {
     pub shard: u32,
 }
 
-impl Dropout {
+impl DropoutMask {
     /// Applies the mask to the outputs of a layer, or to their gradients. `row_indices` are the positions of the rows
     /// in their shard.
-    pub fn apply(&self, layer: usize, places: &[u32], values: &mut [f32]) {
-        if self.share == 0.0 {
+    pub fn apply(&self, layer: usize, row_indices: &[u32], values: &mut [f32]) {
+        if self.rate == 0.0 {
             return;
         }
-        let stream = Stream::new(self.seed, "dropout", u64::from(self.epoch), layer as u64);
+        let stream = RandomStream::new(self.seed, "dropout", u64::from(self.epoch), layer as u64);
         // A rate of 1 would not fit in a u32, but parameter validation rejects it.
-        let below = (self.share * 4_294_967_296.0) as u32;
-        let kept = (1.0 / (1.0 - self.share)) as f32;
-        let width = values.len() / places.len().max(1);
-        for (place, values) in places.iter().zip(values.chunks_exact_mut(width.max(1))) {
-            let row = u128::from(self.shard) << 96 | u128::from(*place) << 64;
+        let threshold = (self.rate * 4_294_967_296.0) as u32;
+        let scale = (1.0 / (1.0 - self.rate)) as f32;
+        let width = values.len() / row_indices.len().max(1);
+        for (row_index, values) in row_indices.iter().zip(values.chunks_exact_mut(width.max(1))) {
+            let row = u128::from(self.shard) << 96 | u128::from(*row_index) << 64;
             for (number, four) in (0_u128..).zip(values.chunks_mut(4)) {
-                let drawn = stream.block(row | number);
-                four.iter_mut().zip(drawn).for_each(|(x, drawn)| *x = if drawn < below { 0.0 } else { *x * kept });
+                let random = stream.block(row | number);
+                four.iter_mut().zip(random).for_each(|(x, random)| *x = if random < threshold { 0.0 } else { *x * scale });
             }
         }
     }
@@ -86,8 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slopes_are_those_of_the_activations() {
-        for activation in [Activation::Relu, Activation::Gelu, Activation::Tanh] {
+    fn activation_derivatives_match_finite_differences() {
+        for activation in [ActivationFunction::Relu, ActivationFunction::Gelu, ActivationFunction::Tanh] {
             for x in [-2.0_f32, -0.3, 0.4, 1.7] {
                 let at = |x: f32| {
                     let (mut value, mut kept) = ([x], Vec::new());
@@ -96,7 +101,7 @@ mod tests {
                 };
                 let (after, kept) = at(x);
                 let mut slope = [1.0];
-                slopes(activation, &mut slope, &after, &kept);
+                backpropagate_activation(activation, &mut slope, &after, &kept);
                 let found = (at(x + 0.01).0[0] - at(x - 0.01).0[0]) / 0.02;
                 assert!((slope[0] - found).abs() < 1e-3, "{activation:?} at {x}: {} {found}", slope[0]);
             }
@@ -104,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn dropout_is_a_function_of_the_row_and_keeps_the_mean() {
-        let dropout = Dropout { share: 0.25, seed: 1, epoch: 2, shard: 3 };
+    fn dropout_is_deterministic_per_row_and_preserves_the_mean() {
+        let dropout = DropoutMask { rate: 0.25, seed: 1, epoch: 2, shard: 3 };
         let places: Vec<u32> = (0..4_000).collect();
         let mut all = vec![1.0; 4_000 * 6];
         dropout.apply(1, &places, &mut all);

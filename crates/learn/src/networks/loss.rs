@@ -1,11 +1,11 @@
 //! The loss functions of a network, and their gradients with respect to its outputs.
 
 use crate::math;
-use crate::task::Task;
+use crate::task::PredictionTask;
 
 /// The training target of one row.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Aim {
+pub struct TrainingTarget {
     /// The standardized regression target, or the class index.
     pub target: f32,
     /// The row weight.
@@ -18,30 +18,36 @@ pub struct Aim {
 ///
 /// The loss is (f − y)² / 2 for regression, ln(1 + e^f) − y f for binary classification, and ln Σ e^f_k − f_y for
 /// multiclass classification.
-pub fn loss(task: Task, outputs: &[f32], aims: &[Aim], gradients: &mut Vec<f32>) -> (f64, f64) {
+pub fn loss_and_gradients(
+    task: PredictionTask,
+    outputs: &[f32],
+    targets: &[TrainingTarget],
+    gradients: &mut Vec<f32>,
+) -> (f64, f64) {
     gradients.clear();
     let (mut sum, mut total) = (0.0, 0.0);
-    for (outputs, aim) in outputs.chunks_exact((outputs.len() / aims.len().max(1)).max(1)).zip(aims) {
-        let (weight, target) = (f64::from(aim.weight), f64::from(aim.target));
+    for (outputs, row) in outputs.chunks_exact((outputs.len() / targets.len().max(1)).max(1)).zip(targets) {
+        let (weight, target) = (f64::from(row.weight), f64::from(row.target));
         total += weight;
         sum += weight
             * match task {
-                Task::Multiclass => {
-                    let most = outputs.iter().fold(outputs[0], |most, f| if *f > most { *f } else { most });
+                PredictionTask::Multiclass => {
+                    let max_output =
+                        outputs.iter().fold(outputs[0], |max_output, f| if *f > max_output { *f } else { max_output });
                     let first = gradients.len();
-                    let mut all = 0.0;
+                    let mut exp_sum = 0.0;
                     gradients.extend(outputs.iter().map(|f| {
-                        let share = math::exp(f64::from(*f) - f64::from(most));
-                        all += share;
-                        share as f32
+                        let exponential = math::exp(f64::from(*f) - f64::from(max_output));
+                        exp_sum += exponential;
+                        exponential as f32
                     }));
-                    let (factor, class) = ((weight / all) as f32, aim.target as usize);
-                    gradients[first..].iter_mut().for_each(|share| *share *= factor);
-                    gradients[first + class] -= aim.weight;
-                    math::ln(all) + f64::from(most) - f64::from(outputs[class])
+                    let (factor, class) = ((weight / exp_sum) as f32, row.target as usize);
+                    gradients[first..].iter_mut().for_each(|exponential| *exponential *= factor);
+                    gradients[first + class] -= row.weight;
+                    math::ln(exp_sum) + f64::from(max_output) - f64::from(outputs[class])
                 }
-                Task::Binary => {
-                    let f = f64::from(outputs[0]) + f64::from(aim.offset);
+                PredictionTask::Binary => {
+                    let f = f64::from(outputs[0]) + f64::from(row.offset);
                     gradients.push((weight * (math::sigmoid(f) - target)) as f32);
                     math::log1pexp(f) - target * f
                 }
@@ -60,17 +66,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gradients_are_slopes() {
-        let aims = [Aim { target: 1.0, weight: 2.0, offset: 0.5 }, Aim { target: 0.0, weight: 0.5, offset: 0.0 }];
-        for (task, outputs) in [(Task::Regression, 1), (Task::Binary, 1), (Task::Multiclass, 3)] {
+    fn loss_gradients_match_finite_differences() {
+        let aims =
+            [TrainingTarget { target: 1.0, weight: 2.0, offset: 0.5 }, TrainingTarget { target: 0.0, weight: 0.5, offset: 0.0 }];
+        for (task, outputs) in [(PredictionTask::Regression, 1), (PredictionTask::Binary, 1), (PredictionTask::Multiclass, 3)] {
             let mut at: Vec<f32> = (0..2 * outputs).map(|i| (i * 7 % 5) as f32 / 4.0 - 0.5).collect();
             let mut gradients = Vec::new();
-            assert_eq!(loss(task, &at, &aims, &mut gradients).1, 2.5);
+            assert_eq!(loss_and_gradients(task, &at, &aims, &mut gradients).1, 2.5);
             for i in 0..at.len() {
                 let own = at[i];
                 let mut moved = |to: f32| {
                     at[i] = to;
-                    loss(task, &at, &aims, &mut Vec::new()).0
+                    loss_and_gradients(task, &at, &aims, &mut Vec::new()).0
                 };
                 let slope = (moved(own + 0.01) - moved(own - 0.01)) / 0.02;
                 at[i] = own;

@@ -2,31 +2,31 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::optimizer::Learner;
-use super::outer::{InnerScaling, ReplicaSum};
+use super::optimizer::TrainableWeights;
+use super::outer_optimizer::{InnerScaling, ReplicaSum};
 use super::replicas::ReplicaSlice;
-use crate::algorithm::{LearnError, Merge};
-use crate::kernels::Survey;
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::kernels::DesignStatistics;
 use crate::program::decode;
-use crate::shard::Segment;
+use crate::shard::DataSplit;
 
 /// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Message {
+pub struct MlpStepInput {
     /// The shards that take part, in ascending order; `None` means all of them. This field must stay first, so that it can
     /// be decoded without the parameters.
     active_shards: Option<Vec<u32>>,
     /// The work that these shards do.
-    pub request: Request,
+    pub request: MlpRequest,
 }
 
-impl Message {
+impl MlpStepInput {
     /// Creates the message for a request.
-    pub fn new(request: Request) -> Self {
+    pub fn new(request: MlpRequest) -> Self {
         let mut active_shards: Option<Vec<u32>> = match &request {
-            Request::Batch(_, blocks, _) => Some(blocks.iter().map(|(shard, _)| *shard).collect()),
-            Request::Round(round) => Some(round.slices.iter().map(|slice| slice.shard).collect()),
-            Request::Survey | Request::Epoch(..) | Request::Measure(..) => None,
+            MlpRequest::Batch(_, blocks, _) => Some(blocks.iter().map(|(shard, _)| *shard).collect()),
+            MlpRequest::Round(round) => Some(round.slices.iter().map(|slice| slice.shard).collect()),
+            MlpRequest::Survey | MlpRequest::Epoch(..) | MlpRequest::Measure(..) => None,
         };
         if let Some(shards) = &mut active_shards {
             shards.sort_unstable();
@@ -48,17 +48,17 @@ impl Message {
 
 /// The work of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Request {
+pub enum MlpRequest {
     /// The statistics pass before training.
     Survey,
     /// The gradient of one batch: the epoch, the blocks by shard and number, and the parameters.
     Batch(u32, Vec<(u32, u32)>, Vec<f32>),
     /// A whole epoch on the only shard that has training rows.
-    Epoch(u32, Learner),
+    Epoch(u32, TrainableWeights),
     /// The inner steps of all replicas between two outer steps.
     Round(ReplicaRound),
     /// The loss of a data split with these parameters.
-    Measure(Segment, Vec<f32>),
+    Measure(DataSplit, Vec<f32>),
 }
 
 /// One round of local SGD.
@@ -75,18 +75,18 @@ pub struct ReplicaRound {
     /// The adjustment of the job's optimizer.
     pub scaling: InnerScaling,
     /// The model and the optimizer state that every replica starts from.
-    pub start: Learner,
+    pub start: TrainableWeights,
 }
 
 /// The result of one step on some shards. A loss is the pair of Σ weight · loss and Σ weight.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Partial {
+pub enum MlpPartial {
     /// The statistics, the weight of each class, the number of rows without a class, and the training rows by shard.
-    Survey(Box<Survey>, Vec<f64>, u64, Vec<(u32, u32)>),
+    Survey(Box<DesignStatistics>, Vec<f64>, u64, Vec<(u32, u32)>),
     /// The loss and the sums of the gradients.
     Batch([f64; 2], Vec<f32>),
     /// The loss and the model after the epoch.
-    Epoch([f64; 2], Learner),
+    Epoch([f64; 2], TrainableWeights),
     /// The loss and the results of the replicas.
     Round([f64; 2], ReplicaSum),
     /// The loss.
@@ -96,31 +96,31 @@ pub enum Partial {
 }
 
 /// Adds one loss to another.
-pub fn add(a: &mut [f64; 2], b: [f64; 2]) {
+pub fn add_loss(a: &mut [f64; 2], b: [f64; 2]) {
     a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
 }
 
-impl Merge for Partial {
+impl MergeablePartial for MlpPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Survey(a, weights, odd, shards), Partial::Survey(b, w, o, s)) => {
+            (MlpPartial::Fault(_), _) => {}
+            (_, MlpPartial::Fault(fault)) => *self = MlpPartial::Fault(fault),
+            (MlpPartial::Survey(a, weights, invalid_targets, shards), MlpPartial::Survey(b, w, o, s)) => {
                 a.merge(*b);
                 weights.iter_mut().zip(w).for_each(|(a, b)| *a += b);
-                *odd += o;
+                *invalid_targets += o;
                 shards.extend(s);
             }
-            (Partial::Batch(a, sums), Partial::Batch(b, s)) => {
-                add(a, b);
+            (MlpPartial::Batch(a, sums), MlpPartial::Batch(b, s)) => {
+                add_loss(a, b);
                 sums.iter_mut().zip(s).for_each(|(a, b)| *a += b);
             }
-            (Partial::Round(a, sum), Partial::Round(b, other)) => {
-                add(a, b);
+            (MlpPartial::Round(a, sum), MlpPartial::Round(b, other)) => {
+                add_loss(a, b);
                 sum.add(other);
             }
-            (Partial::Measure(a), Partial::Measure(b)) => add(a, b),
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            (MlpPartial::Measure(a), MlpPartial::Measure(b)) => add_loss(a, b),
+            _ => *self = MlpPartial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn active_shards_are_decoded_from_the_start_of_a_message() {
-        let active = |request: Request| Message::decode_active_shards(&encode(&Message::new(request)));
-        assert_eq!(active(Request::Batch(1, vec![(900, 0), (4, 7), (900, 3)], vec![0.5; 10])), Ok(Some(vec![4, 900])));
-        assert_eq!(active(Request::Measure(Segment::Train, vec![0.5; 10])), Ok(None));
+        let active = |request: MlpRequest| MlpStepInput::decode_active_shards(&encode(&MlpStepInput::new(request)));
+        assert_eq!(active(MlpRequest::Batch(1, vec![(900, 0), (4, 7), (900, 3)], vec![0.5; 10])), Ok(Some(vec![4, 900])));
+        assert_eq!(active(MlpRequest::Measure(DataSplit::Train, vec![0.5; 10])), Ok(None));
     }
 }

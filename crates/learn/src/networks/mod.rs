@@ -4,21 +4,21 @@
 //! Rows are processed in blocks, and every sum has a fixed order. Results are therefore bit-for-bit identical for any
 //! number of workers or threads and any SIMD instruction set.
 
+mod backpropagation;
+pub mod batching;
 pub mod fit;
 pub mod inputs;
 mod layers;
+pub mod layout;
 mod loss;
 mod messages;
 pub mod model;
 pub mod optimizer;
-pub mod order;
-mod outer;
-mod pass;
+mod outer_optimizer;
 mod replicas;
-mod rows;
-pub mod shape;
+mod shard_state;
 pub mod sparse;
 
-pub use fit::Mlp;
+pub use fit::MlpLearner;
+pub use layout::ActivationFunction;
 pub use model::NetworkModel;
-pub use shape::Activation;

@@ -4,28 +4,28 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::inputs::{Inputs, Scales};
-use super::pass::{BLOCK, Network, Trace};
-use super::shape::{Activation, Shape};
+use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
+use super::inputs::{InputScales, NetworkInputs};
+use super::layout::{ActivationFunction, NetworkLayout};
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
-use crate::model::{Kind, Score, Task};
-use crate::shard::{EncodedShard, Schema};
-use crate::trees::objective::Link;
+use crate::kernels::SimdLevel;
+use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::shard::{EncodedSchema, EncodedShard};
+use crate::trees::objective::LinkFunction;
 
 /// A trained network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NetworkModel {
     /// The prediction task.
-    pub task: Task,
+    pub task: PredictionTask,
     /// The activation function of the hidden layers.
-    pub activation: Activation,
+    pub activation: ActivationFunction,
     /// The embedding dimension of each categorical feature.
     pub embeddings: Vec<u32>,
     /// The number of units in each hidden layer.
     pub hidden: Vec<u32>,
     /// The standardization of the numeric features.
-    pub scales: Scales,
+    pub scales: InputScales,
     /// The mean and scale of the target: a score is `output * target[1] + target[0]`.
     pub target: [f64; 2],
     /// The embedding tables, then the weights and biases of each layer; see [`NetworkLayout`].
@@ -34,41 +34,41 @@ pub struct NetworkModel {
 
 impl NetworkModel {
     /// Returns the layout of the parameters.
-    pub fn shape(&self, schema: &Schema) -> Shape {
-        let outputs = if self.task == Task::Multiclass { schema.classes.len() } else { 1 };
-        Shape::new(schema, &self.embeddings, &self.hidden, outputs, self.activation)
+    pub fn shape(&self, schema: &EncodedSchema) -> NetworkLayout {
+        let outputs = if self.task == PredictionTask::Multiclass { schema.classes.len() } else { 1 };
+        NetworkLayout::new(schema, &self.embeddings, &self.hidden, outputs, self.activation)
     }
 
     /// Returns the link function, which relates scores to predictions.
-    pub fn link(&self) -> Link {
+    pub fn link(&self) -> LinkFunction {
         match self.task {
-            Task::Binary => Link::Logistic,
-            Task::Multiclass => Link::Softmax,
-            _ => Link::Identity,
+            PredictionTask::Binary => LinkFunction::Logistic,
+            PredictionTask::Multiclass => LinkFunction::Softmax,
+            _ => LinkFunction::Identity,
         }
     }
 }
 
-struct Opened {
-    schema: Schema,
-    scales: Scales,
+struct NetworkScorer {
+    schema: EncodedSchema,
+    scales: InputScales,
     target: [f64; 2],
-    network: Network,
+    network: PackedNetwork,
     outputs: usize,
-    link: Link,
+    link: LinkFunction,
 }
 
-impl Score for Opened {
+impl ModelScorer for NetworkScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-        let (mut trace, mut out) = (Trace::default(), Vec::with_capacity(rows.len() * self.outputs));
+        let (mut trace, mut out) = (ForwardTrace::default(), Vec::with_capacity(rows.len() * self.outputs));
         let [centre, size] = self.target;
         // Read sparse rows all at once: they are small, and each read passes over all feature indices.
-        let sparse = self.schema.is_sparse().then(|| Inputs::read(&self.schema, &self.scales, shard, rows.clone()));
-        for from in rows.clone().step_by(BLOCK) {
-            let block = from..rows.end.min(from + BLOCK);
+        let sparse = self.schema.is_sparse().then(|| NetworkInputs::read(&self.schema, &self.scales, shard, rows.clone()));
+        for from in rows.clone().step_by(BLOCK_ROWS) {
+            let block = from..rows.end.min(from + BLOCK_ROWS);
             let inputs = match &sparse {
-                Some(all) => all.pick(&block.clone().map(|row| (row - rows.start) as u32).collect::<Vec<_>>()),
-                None => Inputs::read(&self.schema, &self.scales, shard, block.clone()),
+                Some(all) => all.take_rows(&block.clone().map(|row| (row - rows.start) as u32).collect::<Vec<_>>()),
+                None => NetworkInputs::read(&self.schema, &self.scales, shard, block.clone()),
             };
             self.network.forward(&inputs, None, &mut trace);
             for (row, scores) in block.zip(trace.outputs().chunks_exact(self.outputs)) {
@@ -88,31 +88,31 @@ impl Score for Opened {
     }
 }
 
-impl Kind for NetworkModel {
-    fn task(&self) -> Task {
+impl ModelKind for NetworkModel {
+    fn task(&self) -> PredictionTask {
         self.task
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
-        let damaged = |what: &str| Err(LearnError::Data(format!("the model is corrupt: {what}")));
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
+        let corrupt = |what: &str| Err(LearnError::Data(format!("the model is corrupt: {what}")));
         schema.check_unmixed("networks")?;
         let shape = self.shape(schema);
         if self.embeddings.len() != shape.embeddings.len() || self.scales.centre.len() != shape.numeric {
-            return damaged("its features do not match its schema");
+            return corrupt("its features do not match its schema");
         }
         if self.scales.factor.len() != shape.numeric || self.parameters.len() != shape.parameters {
-            return damaged("the number of parameters does not match its layers");
+            return corrupt("the number of parameters does not match its layers");
         }
         Ok(())
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let shape = self.shape(schema);
-        Box::new(Opened {
+        Box::new(NetworkScorer {
             schema: schema.clone(),
             scales: self.scales.clone(),
             target: self.target,
-            network: Network::new(level, &shape, &self.parameters, false),
+            network: PackedNetwork::new(level, &shape, &self.parameters, false),
             outputs: shape.outputs(),
             link: self.link(),
         })

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::shape::Shape;
+use super::layout::NetworkLayout;
 use crate::math;
 
 /// The update rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Method {
+pub enum OptimizerKind {
     /// Stochastic gradient descent with momentum.
     Sgd,
     /// D. Kingma, J. Ba, "Adam: a method for stochastic optimization" (2015); weight decay is part of the gradient.
@@ -20,7 +20,7 @@ pub enum Method {
 /// The learning rate schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Schedule {
+pub enum LearningRateSchedule {
     /// No decay.
     Constant,
     /// Linear decay to 0.
@@ -31,9 +31,9 @@ pub enum Schedule {
 
 /// The hyperparameters of the optimizer.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Optimizer {
+pub struct NetworkOptimizer {
     /// The update rule.
-    pub method: Method,
+    pub method: OptimizerKind,
     /// The peak learning rate.
     pub learning_rate: f64,
     /// The momentum factor of [`OptimizerKind::Sgd`].
@@ -41,7 +41,7 @@ pub struct Optimizer {
     /// The weight decay, which does not apply to biases.
     pub weight_decay: f64,
     /// The learning rate schedule.
-    pub schedule: Schedule,
+    pub schedule: LearningRateSchedule,
     /// The number of epochs over which the learning rate increases from 0.
     pub warmup: f64,
     /// The total number of epochs.
@@ -50,7 +50,7 @@ pub struct Optimizer {
 
 /// The parameters of a network together with the optimizer's state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Learner {
+pub struct TrainableWeights {
     /// Parameters.
     pub weights: Vec<f32>,
     /// The momentum buffer of SGD, or Adam's first moment estimates.
@@ -62,77 +62,84 @@ pub struct Learner {
 }
 
 /// Adam's decay rates β1 and β2. `EPSILON` prevents division by zero.
-pub(super) const MEANS: [f64; 2] = [0.9, 0.999];
+pub(super) const ADAM_BETAS: [f64; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
-impl Learner {
+impl TrainableWeights {
     /// Creates the state before the first step.
-    pub fn new(weights: Vec<f32>, method: Method) -> Self {
-        let squares = if method == Method::Sgd { 0 } else { weights.len() };
+    pub fn new(weights: Vec<f32>, method: OptimizerKind) -> Self {
+        let squares = if method == OptimizerKind::Sgd { 0 } else { weights.len() };
         Self { first: vec![0.0; weights.len()], second: vec![0.0; squares], weights, steps: 0 }
     }
 
     /// Returns all weights and moments, for elementwise operations.
-    pub fn numbers(&mut self) -> impl Iterator<Item = &mut f32> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut f32> {
         self.weights.iter_mut().chain(&mut self.first).chain(&mut self.second)
     }
 }
 
-impl Optimizer {
+impl NetworkOptimizer {
     /// Returns the learning rate after a fractional number of epochs.
-    fn rate(&self, epoch: f64) -> f64 {
-        let share = (epoch / f64::from(self.epochs.max(1))).min(1.0);
-        let down = match self.schedule {
-            Schedule::Constant => 1.0,
-            Schedule::Linear => 1.0 - share,
-            Schedule::Cosine => 0.5 * (1.0 + math::cos(std::f64::consts::PI * share)),
+    fn learning_rate_at(&self, epoch: f64) -> f64 {
+        let progress = (epoch / f64::from(self.epochs.max(1))).min(1.0);
+        let decay_factor = match self.schedule {
+            LearningRateSchedule::Constant => 1.0,
+            LearningRateSchedule::Linear => 1.0 - progress,
+            LearningRateSchedule::Cosine => 0.5 * (1.0 + math::cos(std::f64::consts::PI * progress)),
         };
-        let up = if epoch < self.warmup { epoch / self.warmup } else { 1.0 };
-        self.learning_rate * down * up
+        let warmup_factor = if epoch < self.warmup { epoch / self.warmup } else { 1.0 };
+        self.learning_rate * decay_factor * warmup_factor
     }
 
     /// Takes one optimizer step. `sums` are the gradient sums of a batch, `weight` is its total row weight, and `epoch`
     /// is the fractional epoch at its midpoint.
-    pub fn step(&self, shape: &Shape, learner: &mut Learner, sums: &[f32], weight: f64, epoch: f64) {
+    pub fn step(&self, shape: &NetworkLayout, learner: &mut TrainableWeights, sums: &[f32], weight: f64, epoch: f64) {
         if weight <= 0.0 {
             return;
         }
         learner.steps += 1;
-        let (rate, share) = (self.rate(epoch), (1.0 / weight) as f32);
+        let (rate, inverse_weight) = (self.learning_rate_at(epoch), (1.0 / weight) as f32);
         let decay = self.weight_decay as f32;
         let mut next = 0;
         // Weights and biases alternate in the parameter vector, and only the weights decay.
         for biases in
             shape.layers.iter().map(|layer| layer.biases.clone()).chain(std::iter::once(shape.parameters..shape.parameters))
         {
-            self.part(learner, sums, next..biases.start, [rate, share.into(), decay.into()]);
-            self.part(learner, sums, biases.clone(), [rate, share.into(), 0.0]);
+            self.update_range(learner, sums, next..biases.start, [rate, inverse_weight.into(), decay.into()]);
+            self.update_range(learner, sums, biases.clone(), [rate, inverse_weight.into(), 0.0]);
             next = biases.end;
         }
     }
 
-    fn part(&self, learner: &mut Learner, sums: &[f32], range: std::ops::Range<usize>, [rate, share, decay]: [f64; 3]) {
-        let (share, decay) = (share as f32, decay as f32);
+    fn update_range(
+        &self,
+        learner: &mut TrainableWeights,
+        sums: &[f32],
+        range: std::ops::Range<usize>,
+        [rate, inverse_weight, decay]: [f64; 3],
+    ) {
+        let (inverse_weight, decay) = (inverse_weight as f32, decay as f32);
         let steps = learner.steps;
         let (weights, sums) = (&mut learner.weights[range.clone()], &sums[range.clone()]);
         let first = &mut learner.first[range.clone()];
-        if self.method == Method::Sgd {
+        if self.method == OptimizerKind::Sgd {
             let (momentum, rate) = (self.momentum as f32, rate as f32);
             for ((w, m), g) in weights.iter_mut().zip(first).zip(sums) {
-                *m = momentum * *m + (g * share + decay * *w);
+                *m = momentum * *m + (g * inverse_weight + decay * *w);
                 *w -= rate * *m;
             }
             return;
         }
-        let [one, two] = MEANS.map(|mean| 1.0 - power(mean, steps));
-        let (length, root) = ((rate / one) as f32, (1.0 / two.sqrt()) as f32);
-        let ([b1, b2], [c1, c2]) = (MEANS.map(|mean| mean as f32), MEANS.map(|mean| (1.0 - mean) as f32));
-        let (within, apart) = if self.method == Method::Adam { (decay, 0.0) } else { (0.0, (rate as f32) * decay) };
+        let [first_correction, second_correction] = ADAM_BETAS.map(|mean| 1.0 - power(mean, steps));
+        let (step_size, root) = ((rate / first_correction) as f32, (1.0 / second_correction.sqrt()) as f32);
+        let ([b1, b2], [c1, c2]) = (ADAM_BETAS.map(|mean| mean as f32), ADAM_BETAS.map(|mean| (1.0 - mean) as f32));
+        let (coupled_decay, decoupled_decay) =
+            if self.method == OptimizerKind::Adam { (decay, 0.0) } else { (0.0, (rate as f32) * decay) };
         for (((w, m), v), g) in weights.iter_mut().zip(first).zip(&mut learner.second[range]).zip(sums) {
-            let g = g * share + within * *w;
+            let g = g * inverse_weight + coupled_decay * *w;
             *m = b1 * *m + c1 * g;
             *v = b2 * *v + c2 * (g * g);
-            *w = *w - apart * *w - length * *m / (v.sqrt() * root + EPSILON);
+            *w = *w - decoupled_decay * *w - step_size * *m / (v.sqrt() * root + EPSILON);
         }
     }
 }
@@ -153,34 +160,34 @@ fn power(x: f64, mut n: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::networks::Activation;
-    use crate::shard::Schema;
+    use crate::networks::ActivationFunction;
+    use crate::shard::EncodedSchema;
 
     #[test]
-    fn steps_are_those_of_the_papers() {
+    fn updates_and_schedules_match_the_published_formulas() {
         // With no features and one output, the only parameter is a bias. Its gradient is 2.
-        let shape = Shape::new(&Schema::default(), &[], &[], 1, Activation::Relu);
-        let optimizer = Optimizer {
-            method: Method::Adam,
+        let shape = NetworkLayout::new(&EncodedSchema::default(), &[], &[], 1, ActivationFunction::Relu);
+        let optimizer = NetworkOptimizer {
+            method: OptimizerKind::Adam,
             learning_rate: 0.1,
             momentum: 0.5,
             weight_decay: 9.0,
-            schedule: Schedule::Constant,
+            schedule: LearningRateSchedule::Constant,
             warmup: 0.0,
             epochs: 4,
         };
-        let run = |optimizer: Optimizer| {
-            let mut learner = Learner::new(vec![1.0], optimizer.method);
+        let run = |optimizer: NetworkOptimizer| {
+            let mut learner = TrainableWeights::new(vec![1.0], optimizer.method);
             (0..3).for_each(|_| optimizer.step(&shape, &mut learner, &[20.0], 10.0, 1.0));
             learner.weights[0]
         };
         assert!((run(optimizer) - 0.7).abs() < 1e-6, "with a constant gradient, Adam's step equals the learning rate");
-        let sgd = run(Optimizer { method: Method::Sgd, ..optimizer });
+        let sgd = run(NetworkOptimizer { method: OptimizerKind::Sgd, ..optimizer });
         assert!((sgd - (1.0 - 0.2 * (1.0 + 1.5 + 1.75))).abs() < 1e-6, "{sgd}");
-        let rates =
-            [Schedule::Constant, Schedule::Linear, Schedule::Cosine].map(|s| Optimizer { schedule: s, ..optimizer }.rate(1.0));
+        let rates = [LearningRateSchedule::Constant, LearningRateSchedule::Linear, LearningRateSchedule::Cosine]
+            .map(|s| NetworkOptimizer { schedule: s, ..optimizer }.learning_rate_at(1.0));
         assert!((rates[1] - 0.075).abs() < 1e-15 && (rates[2] - 0.05 * (1.0 + 0.5_f64.sqrt())).abs() < 1e-15, "{rates:?}");
-        assert_eq!(Optimizer { warmup: 2.0, ..optimizer }.rate(0.5), 0.025);
+        assert_eq!(NetworkOptimizer { warmup: 2.0, ..optimizer }.learning_rate_at(0.5), 0.025);
         assert!((power(0.9, 13) - 0.254_186_582_832_9).abs() < 1e-12);
     }
 }

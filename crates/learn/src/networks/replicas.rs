@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::order::default_batch_size;
-use super::pass::BLOCK;
+use super::backpropagation::BLOCK_ROWS;
+use super::batching::default_batch_size;
 
 /// The work of one replica in one round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ impl ReplicaSchedule {
     /// `batch_size` rows equally, so an epoch has as many sequential steps as in synchronous training.
     pub fn new(replicas: u32, local_steps: u32, batch_size: Option<u32>, shards: &[(u32, u32)]) -> Self {
         let replicas = replicas.min(shards.len() as u32).max(1);
-        let total = batch_size.map_or_else(|| default_batch_size(shards, u64::from(replicas) * BLOCK as u64), u64::from);
+        let total = batch_size.map_or_else(|| default_batch_size(shards, u64::from(replicas) * BLOCK_ROWS as u64), u64::from);
         let batch_size = total.div_ceil(replicas.into());
         let mut end = 0;
         let slice = |&(index, rows): &(u32, u32)| {

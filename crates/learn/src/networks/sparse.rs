@@ -6,8 +6,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::inputs::Scales;
-use crate::kernels::Design;
+use super::inputs::InputScales;
+use crate::kernels::DesignMatrix;
 
 /// Standardized sparse rows.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,7 +26,7 @@ fn add_scaled(sums: &mut [f32], factor: f32, values: &[f32]) {
 
 impl SparseInputs {
     /// Standardizes the rows of a design matrix.
-    pub(super) fn read(design: &Design<'_>, scales: &Scales) -> Self {
+    pub(super) fn read(design: &DesignMatrix<'_>, scales: &InputScales) -> Self {
         let zeros = scales.centre.iter().zip(&scales.factor).map(|(centre, factor)| (-centre * factor) as f32).collect();
         let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(design.rows));
         for row in 0..design.rows {
@@ -39,9 +39,9 @@ impl SparseInputs {
     }
 
     /// Returns the rows at some positions, in that order.
-    pub(super) fn pick(&self, places: &[u32]) -> Self {
-        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(places.len()));
-        for &place in places {
+    pub(super) fn take_rows(&self, row_indices: &[u32]) -> Self {
+        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(row_indices.len()));
+        for &place in row_indices {
             let start = entries.len();
             entries.extend_from_slice(&self.entries[self.rows[place as usize].clone()]);
             rows.push(start..entries.len());
@@ -56,12 +56,12 @@ impl SparseInputs {
 
     /// Adds the product of the rows and the layer's weights, which have `outputs` values per feature index, to `out`.
     pub(super) fn multiply(&self, weights: &[f32], outputs: usize, out: &mut [f32]) {
-        let mut of_zeros = vec![0.0; outputs];
+        let mut zero_row_output = vec![0.0; outputs];
         for (zero, weights) in self.zeros.iter().zip(weights.chunks_exact(outputs)).filter(|(zero, _)| **zero != 0.0) {
-            add_scaled(&mut of_zeros, *zero, weights);
+            add_scaled(&mut zero_row_output, *zero, weights);
         }
         for (row, out) in self.rows.iter().zip(out.chunks_exact_mut(outputs)) {
-            add_scaled(out, 1.0, &of_zeros);
+            add_scaled(out, 1.0, &zero_row_output);
             for &(slot, value) in &self.entries[row.clone()] {
                 add_scaled(out, value, &weights[slot as usize * outputs..][..outputs]);
             }

@@ -5,9 +5,9 @@ use std::mem::take;
 
 use serde::{Deserialize, Serialize};
 
-use super::line_search::{LineSearch, Trial};
-use super::{Status, Stop, dot, l1_norm, norm, pseudo_gradient};
-use crate::linalg::{Cholesky, Symmetric};
+use super::line_search::{LineSearch, LineSearchOutcome};
+use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradient};
+use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 /// The history size: the number of stored pairs of steps and gradient changes.
 const MEMORY: usize = 10;
@@ -20,8 +20,8 @@ const ROUNDING: f64 = 1e-14;
 
 /// Minimizes f(x) + Σ l1_j · |x_j| for a smooth function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Lbfgs {
-    stop: Stop,
+pub struct LbfgsOptimizer {
+    stop: StoppingCriteria,
     /// The L1 penalty of each coordinate. If empty, plain L-BFGS is used.
     l1: Vec<f64>,
     /// Best point so far, its objective (l1 included) and the gradient of f there.
@@ -33,25 +33,25 @@ pub struct Lbfgs {
     /// The point to evaluate next, which lies along `direction`.
     trial: Vec<f64>,
     direction: Vec<f64>,
-    search: Option<Search>,
+    search: Option<ActiveLineSearch>,
     /// (s, y, 1 / s·y), oldest first.
     pairs: Vec<(Vec<f64>, Vec<f64>, f64)>,
     /// An optional positive definite Hessian, used as the initial approximation that the pairs update.
-    curvature: Option<Symmetric>,
+    curvature: Option<SymmetricMatrix>,
     iterations: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-enum Search {
+enum ActiveLineSearch {
     /// A line search for the Wolfe conditions.
     Smooth(LineSearch),
     /// A backtracking line search, projected onto the orthant that `signs` defines.
     Orthant { step: f64, halvings: u32, signs: Vec<f64> },
 }
 
-impl Lbfgs {
+impl LbfgsOptimizer {
     /// Starts at `start`; `l1` has a value per coordinate or is empty.
-    pub fn new(start: Vec<f64>, l1: Vec<f64>, stop: Stop) -> Self {
+    pub fn new(start: Vec<f64>, l1: Vec<f64>, stop: StoppingCriteria) -> Self {
         let l1 = if l1.iter().all(|&l| l == 0.0) { Vec::new() } else { l1 };
         Self {
             stop,
@@ -72,7 +72,7 @@ impl Lbfgs {
     /// Restarts from the best point on a similar objective. The tolerance stays relative to the original gradient. The
     /// history is kept, unless `curvature` provides a Hessian to replace it.
     #[must_use]
-    pub fn onto(mut self, stop: Stop, curvature: Option<Symmetric>) -> Self {
+    pub fn warm_restart(mut self, stop: StoppingCriteria, curvature: Option<SymmetricMatrix>) -> Self {
         if curvature.is_some() {
             self.pairs.clear();
         }
@@ -109,91 +109,92 @@ impl Lbfgs {
     }
 
     /// Returns the gradient norm at the start.
-    pub fn reference(&self) -> f64 {
+    pub fn initial_gradient_norm(&self) -> f64 {
         self.reference
     }
 
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
-        let norm = norm(&self.slope_of(&self.point, &self.gradient));
+        let norm = norm(&self.subgradient(&self.point, &self.gradient));
         if norm == 0.0 { 0.0 } else { norm / self.reference }
     }
 
     /// Receives the value and gradient of f at the point that `ask` returned.
-    pub fn tell(&mut self, value: f64, gradient: &[f64]) -> Status {
+    pub fn tell(&mut self, value: f64, gradient: &[f64]) -> OptimizerStatus {
         let objective = value + l1_norm(&self.trial, &self.l1);
         let Some(mut search) = self.search.take() else {
             if self.reference == 0.0 {
                 self.reference = norm(gradient);
             }
             self.accept(objective, gradient);
-            return self.turn();
+            return self.choose_direction();
         };
         let trial = match &mut search {
-            Search::Smooth(line) => {
+            ActiveLineSearch::Smooth(line) => {
                 let trial = line.tell(objective, dot(gradient, &self.direction));
-                self.trial = along(take(&mut self.trial), &self.point, line.step, &self.direction);
+                self.trial = point_along(take(&mut self.trial), &self.point, line.step, &self.direction);
                 trial
             }
-            Search::Orthant { step, halvings, signs } => {
-                let trial = self.judge(objective, gradient, *halvings);
-                if trial == Trial::Again {
+            ActiveLineSearch::Orthant { step, halvings, signs } => {
+                let trial = self.check_orthant_trial(objective, gradient, *halvings);
+                if trial == LineSearchOutcome::Again {
                     *step *= 0.5;
                     *halvings += 1;
-                    self.trial = project(along(take(&mut self.trial), &self.point, *step, &self.direction), signs);
+                    self.trial =
+                        project_onto_orthant(point_along(take(&mut self.trial), &self.point, *step, &self.direction), signs);
                 }
                 trial
             }
         };
         match trial {
-            Trial::Accept => {
+            LineSearchOutcome::Accept => {
                 // The smooth line search changes `trial` only when it continues, so `trial` is still the evaluated
                 // point.
-                self.remember(gradient);
+                self.update_history(gradient);
                 self.accept(objective, gradient);
                 self.iterations += 1;
                 if self.iterations >= self.stop.max_iterations && self.relative_gradient() > self.stop.tolerance {
-                    return Status::Exhausted;
+                    return OptimizerStatus::Exhausted;
                 }
-                self.turn()
+                self.choose_direction()
             }
-            Trial::Again => {
+            LineSearchOutcome::Again => {
                 self.search = Some(search);
-                Status::Continue
+                OptimizerStatus::Continue
             }
-            Trial::Fail if self.pairs.is_empty() && self.curvature.is_none() => {
+            LineSearchOutcome::Fail if self.pairs.is_empty() && self.curvature.is_none() => {
                 self.trial = self.point.clone();
-                Status::Stalled
+                OptimizerStatus::Stalled
             }
-            Trial::Fail => {
+            LineSearchOutcome::Fail => {
                 // The Hessian approximation may be stale, so retry with steepest descent.
                 (self.pairs, self.curvature) = (Vec::new(), None);
-                self.turn()
+                self.choose_direction()
             }
         }
     }
 
-    fn slope_of<'g>(&self, point: &[f64], gradient: &'g [f64]) -> Cow<'g, [f64]> {
+    fn subgradient<'g>(&self, point: &[f64], gradient: &'g [f64]) -> Cow<'g, [f64]> {
         if self.l1.is_empty() { Cow::Borrowed(gradient) } else { Cow::Owned(pseudo_gradient(point, gradient, &self.l1)) }
     }
 
     /// Decides whether OWL-QN's backtracking search accepts the trial point.
-    fn judge(&self, objective: f64, gradient: &[f64], halvings: u32) -> Trial {
-        let slope = self.slope_of(&self.point, &self.gradient);
+    fn check_orthant_trial(&self, objective: f64, gradient: &[f64], halvings: u32) -> LineSearchOutcome {
+        let subgradient = self.subgradient(&self.point, &self.gradient);
         let moved: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let expected = dot(&slope, &moved);
+        let expected = dot(&subgradient, &moved);
         if moved.iter().all(|&m| m == 0.0) {
-            return Trial::Fail;
+            return LineSearchOutcome::Fail;
         }
         let decreased = objective <= self.objective + ARMIJO * expected;
         let flat = (objective - self.objective).abs() <= ROUNDING * self.objective.abs();
-        let flatter = || norm(&self.slope_of(&self.trial, gradient)) < norm(&slope);
-        if objective.is_finite() && expected < 0.0 && (decreased && !flat || flat && flatter()) {
-            Trial::Accept
+        let has_smaller_gradient = || norm(&self.subgradient(&self.trial, gradient)) < norm(&subgradient);
+        if objective.is_finite() && expected < 0.0 && (decreased && !flat || flat && has_smaller_gradient()) {
+            LineSearchOutcome::Accept
         } else if halvings >= MAX_HALVINGS {
-            Trial::Fail
+            LineSearchOutcome::Fail
         } else {
-            Trial::Again
+            LineSearchOutcome::Again
         }
     }
 
@@ -204,7 +205,7 @@ impl Lbfgs {
     }
 
     /// Adds the last step and its gradient change to the history, if they show positive curvature.
-    fn remember(&mut self, gradient: &[f64]) {
+    fn update_history(&mut self, gradient: &[f64]) {
         let moved = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
         let changed = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
         let (mut curvature, mut squares) = (0.0_f64, 0.0_f64);
@@ -223,46 +224,46 @@ impl Lbfgs {
     }
 
     /// Chooses the next search direction from the best point, or stops.
-    fn turn(&mut self) -> Status {
-        let slope = self.slope_of(&self.point, &self.gradient);
-        if norm(&slope) <= self.stop.tolerance * self.reference {
+    fn choose_direction(&mut self) -> OptimizerStatus {
+        let subgradient = self.subgradient(&self.point, &self.gradient);
+        if norm(&subgradient) <= self.stop.tolerance * self.reference {
             self.trial = self.point.clone();
-            return Status::Converged;
+            return OptimizerStatus::Converged;
         }
-        if !self.objective.is_finite() || slope.iter().any(|g| !g.is_finite()) {
-            return Status::Stalled;
+        if !self.objective.is_finite() || subgradient.iter().any(|g| !g.is_finite()) {
+            return OptimizerStatus::Stalled;
         }
         let last = take(&mut self.direction);
-        let mut direction = self.two_loops(last, &slope);
+        let mut direction = self.two_loop_recursion(last, &subgradient);
         if !self.l1.is_empty() {
-            for ((d, g), &l) in direction.iter_mut().zip(slope.iter()).zip(&self.l1) {
+            for ((d, g), &l) in direction.iter_mut().zip(subgradient.iter()).zip(&self.l1) {
                 *d = if *d * g < 0.0 || l == 0.0 { *d } else { 0.0 };
             }
         }
-        let down = dot(&direction, &slope);
-        if down.is_nan() || down >= 0.0 {
+        let directional_derivative = dot(&direction, &subgradient);
+        if directional_derivative.is_nan() || directional_derivative >= 0.0 {
             if self.pairs.is_empty() && self.curvature.is_none() {
-                return Status::Stalled;
+                return OptimizerStatus::Stalled;
             }
-            drop(slope);
+            drop(subgradient);
             (self.pairs, self.curvature) = (Vec::new(), None);
-            return self.turn();
+            return self.choose_direction();
         }
         self.direction = direction;
         if self.l1.is_empty() {
-            self.trial = along(take(&mut self.trial), &self.point, 1.0, &self.direction);
-            self.search = Some(Search::Smooth(LineSearch::new(self.objective, down, 1.0)));
+            self.trial = point_along(take(&mut self.trial), &self.point, 1.0, &self.direction);
+            self.search = Some(ActiveLineSearch::Smooth(LineSearch::new(self.objective, directional_derivative, 1.0)));
         } else {
-            let signs = self.orthant(&slope);
-            self.trial = project(along(take(&mut self.trial), &self.point, 1.0, &self.direction), &signs);
-            self.search = Some(Search::Orthant { step: 1.0, halvings: 0, signs });
+            let signs = self.orthant(&subgradient);
+            self.trial = project_onto_orthant(point_along(take(&mut self.trial), &self.point, 1.0, &self.direction), &signs);
+            self.search = Some(ActiveLineSearch::Orthant { step: 1.0, halvings: 0, signs });
         }
-        Status::Continue
+        OptimizerStatus::Continue
     }
 
     /// Returns the sign of each coordinate or, if it is 0, the sign of its descent direction. Unpenalized coordinates
     /// are unconstrained and get NaN.
-    fn orthant(&self, slope: &[f64]) -> Vec<f64> {
+    fn orthant(&self, subgradient: &[f64]) -> Vec<f64> {
         let sign = |((&x, &g), &l): ((&f64, &f64), &f64)| {
             if l == 0.0 {
                 f64::NAN
@@ -274,13 +275,13 @@ impl Lbfgs {
                 0.0
             }
         };
-        self.point.iter().zip(slope).zip(&self.l1).map(sign).collect()
+        self.point.iter().zip(subgradient).zip(&self.l1).map(sign).collect()
     }
 
     /// Computes −H · gradient with the two-loop recursion, reusing the allocation of `q`.
-    fn two_loops(&self, mut q: Vec<f64>, slope: &[f64]) -> Vec<f64> {
+    fn two_loop_recursion(&self, mut q: Vec<f64>, gradient: &[f64]) -> Vec<f64> {
         q.clear();
-        q.extend(slope.iter().map(|g| -g));
+        q.extend(gradient.iter().map(|g| -g));
         let mut alphas = Vec::with_capacity(self.pairs.len());
         for (s, y, rho) in self.pairs.iter().rev() {
             let alpha = rho * dot(s, &q);
@@ -290,7 +291,7 @@ impl Lbfgs {
             alphas.push(alpha);
         }
         if let Some(curvature) = &self.curvature {
-            q = Cholesky::new(curvature.clone(), |_| 0.0).solve(&q);
+            q = CholeskyFactorization::new(curvature.clone(), |_| 0.0).solve(&q);
         } else if let Some((_, y, rho)) = self.pairs.last() {
             let scale = 1.0 / (rho * dot(y, y));
             q.iter_mut().for_each(|q| *q *= scale);
@@ -307,14 +308,14 @@ impl Lbfgs {
 
 /// Returns `point + step * direction`, reusing the allocation of `out`. For a million coordinates, allocating costs
 /// more than computing.
-fn along(mut out: Vec<f64>, point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
+fn point_along(mut out: Vec<f64>, point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
     out.clear();
     out.extend(point.iter().zip(direction).map(|(x, d)| x + step * d));
     out
 }
 
 /// Sets the coordinates that left their orthant to 0. A sign of NaN means unconstrained.
-fn project(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
+fn project_onto_orthant(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
     for (x, &s) in x.iter_mut().zip(signs) {
         if !s.is_nan() && *x * s <= 0.0 {
             *x = 0.0;
@@ -327,16 +328,16 @@ fn project(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    const STOP: Stop = Stop { max_iterations: 2000, tolerance: 1e-10 };
+    const STOP: StoppingCriteria = StoppingCriteria { max_iterations: 2000, tolerance: 1e-10 };
 
-    fn minimize(mut state: Lbfgs, f: impl Fn(&[f64]) -> (f64, Vec<f64>)) -> (Lbfgs, Status, u32) {
+    fn minimize(mut state: LbfgsOptimizer, f: impl Fn(&[f64]) -> (f64, Vec<f64>)) -> (LbfgsOptimizer, OptimizerStatus, u32) {
         for calls in 1.. {
             let (value, gradient) = f(state.ask());
             let status = state.tell(value, &gradient);
             // Check that every state survives a serialization round trip.
             let bytes = crate::program::encode(&state);
             state = crate::program::decode("state", &bytes).expect("round trip");
-            if status != Status::Continue {
+            if status != OptimizerStatus::Continue {
                 return (state, status, calls);
             }
         }
@@ -358,26 +359,26 @@ mod tests {
 
     #[test]
     fn smooth_problems_converge() {
-        let (state, status, calls) = minimize(Lbfgs::new(vec![-1.2, 1.0], vec![], STOP), rosenbrock);
-        assert_eq!(status, Status::Converged);
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], STOP), rosenbrock);
+        assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[0] - 1.0).abs() < 1e-8 && calls < 80, "{:?} {calls}", state.point());
-        let (state, status, calls) = minimize(Lbfgs::new(vec![0.0; 5], vec![], STOP), bowl);
-        assert_eq!(status, Status::Converged);
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), bowl);
+        assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[4] + 7.0).abs() < 1e-8 && calls < 40, "{:?} {calls}", state.point());
     }
 
     #[test]
-    fn what_it_learnt_of_a_like_function_helps() {
-        let (alike, ..) = minimize(Lbfgs::new(vec![0.0; 5], vec![], STOP), |x| {
+    fn warm_restart_needs_fewer_evaluations() {
+        let (alike, ..) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), |x| {
             let (value, gradient) = bowl(x);
             (1.1 * value + x[0] / 10.0, gradient.iter().enumerate().map(|(i, g)| 1.1 * g + f64::from(i == 0) / 10.0).collect())
         });
-        let (_, _, calls) = minimize(Lbfgs::new(vec![0.0; 5], vec![], STOP), bowl);
-        let mut curvature = Symmetric::new(5, vec![0.0; 15]);
+        let (_, _, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), bowl);
+        let mut curvature = SymmetricMatrix::new(5, vec![0.0; 15]);
         [1.1, 11.0, 90.0, 1e3, 3.0].into_iter().enumerate().for_each(|(i, k)| curvature.add_diagonal(i, k));
         for curvature in [None, Some(curvature)] {
-            let (state, status, fewer) = minimize(alike.clone().onto(STOP, curvature), bowl);
-            assert_eq!(status, Status::Converged);
+            let (state, status, fewer) = minimize(alike.clone().warm_restart(STOP, curvature), bowl);
+            assert_eq!(status, OptimizerStatus::Converged);
             assert!((state.point()[4] + 7.0).abs() < 1e-8 && 4 * fewer < 3 * calls, "{:?} {fewer} of {calls}", state.point());
         }
     }
@@ -385,8 +386,8 @@ mod tests {
     #[test]
     fn l1_gives_the_soft_thresholded_solution() {
         let l1 = vec![1.0, 10.0, 10.0, 5.0, 0.0];
-        let (state, status, calls) = minimize(Lbfgs::new(vec![0.0; 5], l1, STOP), bowl);
-        assert!(matches!(status, Status::Converged | Status::Stalled), "{status:?}");
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], l1, STOP), bowl);
+        assert!(matches!(status, OptimizerStatus::Converged | OptimizerStatus::Stalled), "{status:?}");
         let want = [2.0, -1.0, 0.4, 0.0, -7.0];
         assert!(state.point().iter().zip(want).all(|(a, b)| (a - b).abs() < 1e-8), "{:?} {calls}", state.point());
         assert_eq!(state.point()[3], 0.0);
@@ -394,37 +395,37 @@ mod tests {
     }
 
     #[test]
-    fn a_tolerance_below_rounding_stalls_and_a_limit_exhausts() {
+    fn zero_tolerance_terminates_and_iteration_limit_is_enforced() {
         let noisy = |x: &[f64]| {
             let (v, g) = bowl(x);
             (v + 1e6, g)
         };
-        let stop = Stop { tolerance: 0.0, ..STOP };
-        let (state, status, calls) = minimize(Lbfgs::new(vec![0.0; 5], vec![], stop), noisy);
-        assert!(status != Status::Exhausted && calls < 300, "{status:?} {calls}");
+        let stop = StoppingCriteria { tolerance: 0.0, ..STOP };
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], stop), noisy);
+        assert!(status != OptimizerStatus::Exhausted && calls < 300, "{status:?} {calls}");
         assert!((state.point()[0] - 3.0).abs() < 1e-6);
-        let stop = Stop { max_iterations: 3, ..STOP };
-        let (state, status, _) = minimize(Lbfgs::new(vec![-1.2, 1.0], vec![], stop), rosenbrock);
-        assert_eq!((status, state.iterations()), (Status::Exhausted, 3));
+        let stop = StoppingCriteria { max_iterations: 3, ..STOP };
+        let (state, status, _) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], stop), rosenbrock);
+        assert_eq!((status, state.iterations()), (OptimizerStatus::Exhausted, 3));
     }
 
     #[test]
-    fn an_optimum_at_the_start_is_seen() {
+    fn converges_immediately_at_an_optimum() {
         let flat = |x: &[f64]| (0.0, vec![0.0; x.len()]);
-        let (_, status, calls) = minimize(Lbfgs::new(vec![1.0], vec![], STOP), flat);
-        assert_eq!((status, calls), (Status::Converged, 1));
+        let (_, status, calls) = minimize(LbfgsOptimizer::new(vec![1.0], vec![], STOP), flat);
+        assert_eq!((status, calls), (OptimizerStatus::Converged, 1));
     }
 
     #[test]
-    fn trials_that_are_not_finite_are_stepped_back_from() {
+    fn backtracks_from_non_finite_trial_points() {
         // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
         let bowl = |x: &[f64]| match x[0] {
             x if x > 0.0 => (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)]),
             _ => (f64::NAN, vec![f64::INFINITY]),
         };
         for l1 in [0.0, 1e-9] {
-            let (state, status, _) = minimize(Lbfgs::new(vec![5.0], vec![l1], STOP), bowl);
-            assert_eq!(status, Status::Converged);
+            let (state, status, _) = minimize(LbfgsOptimizer::new(vec![5.0], vec![l1], STOP), bowl);
+            assert_eq!(status, OptimizerStatus::Converged);
             assert!((state.point()[0] - 1.0).abs() < 1e-6 && state.is_finite(), "{:?}", state.point());
         }
     }

@@ -18,7 +18,7 @@ const MAX_TRIALS: u32 = 40;
 
 /// The outcome of evaluating one step length.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Trial {
+pub(super) enum LineSearchOutcome {
     /// Take this step.
     Accept,
     /// Evaluate the new step length.
@@ -48,12 +48,12 @@ impl LineSearch {
     }
 
     /// Receives the value and the slope at `step`.
-    pub fn tell(&mut self, value: f64, slope: f64) -> Trial {
+    pub fn tell(&mut self, value: f64, slope: f64) -> LineSearchOutcome {
         self.trials += 1;
         let finite = value.is_finite() && slope.is_finite();
         let flat = value <= self.value + ROUNDING * self.value.abs();
         if finite && self.accepts(value, slope, flat) {
-            return Trial::Accept;
+            return LineSearchOutcome::Accept;
         }
         if finite && flat && slope < 0.0 {
             self.low = (self.step, slope);
@@ -61,10 +61,10 @@ impl LineSearch {
             // If the slope is non-negative, interpolate. If only the value rose, or a result is not finite, bisect.
             self.high = Some((self.step, (finite && slope >= 0.0).then_some(slope)));
         }
-        self.step = self.next();
+        self.step = self.next_step_length();
         let width = self.high.map_or(f64::INFINITY, |(h, _)| h - self.low.0);
         let exhausted = self.trials >= MAX_TRIALS || self.step == self.low.0 || width <= f64::EPSILON * self.step;
-        if exhausted { Trial::Fail } else { Trial::Again }
+        if exhausted { LineSearchOutcome::Fail } else { LineSearchOutcome::Again }
     }
 
     fn accepts(&self, value: f64, slope: f64, flat: bool) -> bool {
@@ -74,7 +74,7 @@ impl LineSearch {
         curved && (wolfe || approximate)
     }
 
-    fn next(&self) -> f64 {
+    fn next_step_length(&self) -> f64 {
         let (low, low_slope) = self.low;
         match self.high {
             None => GROWTH * self.step,

@@ -10,13 +10,13 @@ pub mod quadratic;
 
 use serde::{Deserialize, Serialize};
 
-pub use lbfgs::Lbfgs;
-pub use newton::Newton;
+pub use lbfgs::LbfgsOptimizer;
+pub use newton::NewtonOptimizer;
 
 /// The status of an optimizer after an evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Status {
+pub enum OptimizerStatus {
     /// Evaluate the next point.
     Continue,
     /// The gradient is below the tolerance.
@@ -29,7 +29,7 @@ pub enum Status {
 
 /// The stopping criteria.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Stop {
+pub struct StoppingCriteria {
     /// The maximum number of accepted steps.
     pub max_iterations: u32,
     /// The tolerance for the (sub)gradient norm, relative to the norm of the loss gradient at the start.

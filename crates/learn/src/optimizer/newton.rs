@@ -5,9 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::quadratic::{Quadratic, rank};
-use super::{Status, Stop, dot, l1_norm, norm, pseudo_gradient};
-use crate::linalg::Symmetric;
+use super::quadratic::{QuadraticModel, detect_dependent_columns};
+use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradient};
+use crate::linalg::SymmetricMatrix;
 
 /// The constant of the sufficient decrease condition.
 const ARMIJO: f64 = 1e-4;
@@ -21,8 +21,8 @@ const MAX_REFINEMENTS: u32 = 6;
 
 /// Minimizes f(x) + Σ l1_j · |x_j| for a smooth, convex function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Newton {
-    stop: Stop,
+pub struct NewtonOptimizer {
+    stop: StoppingCriteria,
     l1: Vec<f64>,
     l2: Vec<f64>,
     /// Whether f is quadratic, in which case its Hessian is requested only once.
@@ -30,7 +30,7 @@ pub struct Newton {
     point: Vec<f64>,
     objective: f64,
     gradient: Vec<f64>,
-    hessian: Option<Symmetric>,
+    hessian: Option<SymmetricMatrix>,
     reference: f64,
     trial: Vec<f64>,
     /// The change of the objective that the model predicts for a full step.
@@ -43,9 +43,9 @@ pub struct Newton {
     smallest_pivot: f64,
 }
 
-impl Newton {
+impl NewtonOptimizer {
     /// Starts at `start`. `l1` and `l2` have a value per coordinate; f contains the l2 penalties already.
-    pub fn new(start: Vec<f64>, l1: Vec<f64>, l2: Vec<f64>, quadratic: bool, stop: Stop) -> Self {
+    pub fn new(start: Vec<f64>, l1: Vec<f64>, l2: Vec<f64>, quadratic: bool, stop: StoppingCriteria) -> Self {
         Self {
             stop,
             quadratic,
@@ -89,7 +89,7 @@ impl Newton {
     /// Returns whether the objective, gradient and Hessian at the best point are finite. Trial points need not be, but
     /// an accepted point must.
     pub fn is_finite(&self) -> bool {
-        let matrix = self.hessian.as_ref().is_none_or(Symmetric::is_finite);
+        let matrix = self.hessian.as_ref().is_none_or(SymmetricMatrix::is_finite);
         matrix && self.objective.is_finite() && norm(&self.gradient).is_finite()
     }
 
@@ -106,19 +106,19 @@ impl Newton {
     /// Continues from another optimizer, taking over its iteration count and the initial gradient norm that the
     /// tolerance refers to.
     #[must_use]
-    pub fn after(mut self, iterations: u32, reference: f64) -> Self {
+    pub fn resume_from(mut self, iterations: u32, reference: f64) -> Self {
         (self.iterations, self.reference) = (iterations, reference);
         self
     }
 
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
-        let norm = self.slope_norm(&self.point, &self.gradient);
+        let norm = self.subgradient_norm(&self.point, &self.gradient);
         if norm == 0.0 { 0.0 } else { norm / self.reference }
     }
 
     /// Receives the value, the gradient and, if requested, the Hessian of f at the point that `ask` returned.
-    pub fn tell(&mut self, value: f64, gradient: &[f64], hessian: Option<Symmetric>) -> Status {
+    pub fn tell(&mut self, value: f64, gradient: &[f64], hessian: Option<SymmetricMatrix>) -> OptimizerStatus {
         let objective = value + l1_norm(&self.trial, &self.l1);
         let first = self.gradient.is_empty() && self.objective.is_infinite();
         if first {
@@ -126,7 +126,7 @@ impl Newton {
                 self.reference = norm(gradient);
             }
             if let Some(hessian) = &hessian {
-                let (dependent, smallest_pivot) = rank(hessian, &self.l2);
+                let (dependent, smallest_pivot) = detect_dependent_columns(hessian, &self.l2);
                 self.smallest_pivot = smallest_pivot;
                 // With l1 penalties a dependent column may still be the one to choose.
                 if self.l1.iter().all(|&l| l == 0.0) {
@@ -134,7 +134,7 @@ impl Newton {
                 }
             }
         } else if !self.improves(objective, gradient) {
-            return self.halve();
+            return self.halve_step();
         } else {
             self.iterations += 1;
         }
@@ -142,15 +142,15 @@ impl Newton {
         self.objective = objective;
         self.gradient = gradient.to_vec();
         self.hessian = hessian.or(self.hessian.take());
-        self.turn()
+        self.choose_step()
     }
 
-    fn slope_norm(&self, point: &[f64], gradient: &[f64]) -> f64 {
-        let mut slope = pseudo_gradient(point, gradient, &self.l1);
-        for (g, &dependent) in slope.iter_mut().zip(&self.dependent) {
+    fn subgradient_norm(&self, point: &[f64], gradient: &[f64]) -> f64 {
+        let mut subgradient = pseudo_gradient(point, gradient, &self.l1);
+        for (g, &dependent) in subgradient.iter_mut().zip(&self.dependent) {
             *g = if dependent { 0.0 } else { *g };
         }
-        norm(&slope)
+        norm(&subgradient)
     }
 
     fn improves(&self, objective: f64, gradient: &[f64]) -> bool {
@@ -158,55 +158,62 @@ impl Newton {
             return false;
         }
         let flat = (objective - self.objective).abs() <= ROUNDING * self.objective.abs();
-        let flatter = self.slope_norm(&self.trial, gradient) < self.slope_norm(&self.point, &self.gradient);
-        if flat { flatter } else { objective <= self.objective + ARMIJO * self.share * self.expected }
+        let has_smaller_gradient =
+            self.subgradient_norm(&self.trial, gradient) < self.subgradient_norm(&self.point, &self.gradient);
+        if flat { has_smaller_gradient } else { objective <= self.objective + ARMIJO * self.share * self.expected }
     }
 
-    fn halve(&mut self) -> Status {
+    fn halve_step(&mut self) -> OptimizerStatus {
         self.halvings += 1;
         if self.halvings > MAX_HALVINGS || self.quadratic {
             self.trial = self.point.clone();
-            return Status::Stalled;
+            return OptimizerStatus::Stalled;
         }
         self.share *= 0.5;
         for (t, p) in self.trial.iter_mut().zip(&self.point) {
             *t = p + 0.5 * (*t - p);
         }
-        if self.trial == self.point { Status::Stalled } else { Status::Continue }
+        if self.trial == self.point { OptimizerStatus::Stalled } else { OptimizerStatus::Continue }
     }
 
     /// Computes the next step by minimizing the quadratic model at the best point, or stops.
-    fn turn(&mut self) -> Status {
-        let slope = self.slope_norm(&self.point, &self.gradient);
-        if slope <= self.stop.tolerance * self.reference {
+    fn choose_step(&mut self) -> OptimizerStatus {
+        let gradient_norm = self.subgradient_norm(&self.point, &self.gradient);
+        if gradient_norm <= self.stop.tolerance * self.reference {
             self.trial = self.point.clone();
-            return Status::Converged;
+            return OptimizerStatus::Converged;
         }
         let limit = if self.quadratic { MAX_REFINEMENTS } else { self.stop.max_iterations };
         if self.iterations >= limit {
-            return if self.quadratic { Status::Stalled } else { Status::Exhausted };
+            return if self.quadratic { OptimizerStatus::Stalled } else { OptimizerStatus::Exhausted };
         }
-        let Some(hessian) = self.hessian.as_ref().filter(|_| slope.is_finite()) else { return Status::Stalled };
-        let model =
-            Quadratic { hessian, gradient: &self.gradient, x: &self.point, l1: &self.l1, l2: &self.l2, fixed: &self.dependent };
+        let Some(hessian) = self.hessian.as_ref().filter(|_| gradient_norm.is_finite()) else { return OptimizerStatus::Stalled };
+        let model = QuadraticModel {
+            hessian,
+            gradient: &self.gradient,
+            x: &self.point,
+            l1: &self.l1,
+            l2: &self.l2,
+            fixed: &self.dependent,
+        };
         let next = model.minimize();
         let moved: Vec<f64> = next.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let (down, bend) = (dot(&self.gradient, &moved), dot(&moved, &hessian.times(&moved)));
-        self.expected = down + (l1_norm(&next, &self.l1) - l1_norm(&self.point, &self.l1));
+        let (linear_term, quadratic_term) = (dot(&self.gradient, &moved), dot(&moved, &hessian.multiply_vector(&moved)));
+        self.expected = linear_term + (l1_norm(&next, &self.l1) - l1_norm(&self.point, &self.l1));
         if moved.iter().all(|&m| m == 0.0) || self.expected.is_nan() || self.expected >= 0.0 {
             self.trial = self.point.clone();
-            return Status::Stalled;
+            return OptimizerStatus::Stalled;
         }
         (self.share, self.halvings, self.trial) = (1.0, 0, next);
         // A well-conditioned quadratic is solved by this step, so no further evaluation is needed.
         if self.quadratic && self.smallest_pivot > WELL_CONDITIONED {
             self.point.clone_from(&self.trial);
-            self.objective += self.expected + 0.5 * bend;
-            self.gradient = self.gradient.iter().zip(hessian.times(&moved)).map(|(g, h)| g + h).collect();
+            self.objective += self.expected + 0.5 * quadratic_term;
+            self.gradient = self.gradient.iter().zip(hessian.multiply_vector(&moved)).map(|(g, h)| g + h).collect();
             self.iterations += 1;
-            return Status::Converged;
+            return OptimizerStatus::Converged;
         }
-        Status::Continue
+        OptimizerStatus::Continue
     }
 }
 
@@ -214,37 +221,40 @@ impl Newton {
 mod tests {
     use super::*;
 
-    const STOP: Stop = Stop { max_iterations: 100, tolerance: 1e-10 };
+    const STOP: StoppingCriteria = StoppingCriteria { max_iterations: 100, tolerance: 1e-10 };
 
     /// A sum of convex quartic functions, ½ k (x − c)² + (x − c)⁴.
-    fn steep(x: &[f64]) -> (f64, Vec<f64>, Symmetric) {
+    fn quartic(x: &[f64]) -> (f64, Vec<f64>, SymmetricMatrix) {
         let (c, k) = ([3.0, -2.0], [1.0, 10.0]);
         let d = [x[0] - c[0], x[1] - c[1]];
         let value = (0..2).map(|i| 0.5 * k[i] * d[i] * d[i] + d[i] * d[i] * d[i] * d[i]).sum();
         let gradient = (0..2).map(|i| k[i] * d[i] + 4.0 * d[i] * d[i] * d[i]).collect();
         let curvature = |i: usize| k[i] + 12.0 * d[i] * d[i];
-        (value, gradient, Symmetric::new(2, vec![curvature(0), 0.0, curvature(1)]))
+        (value, gradient, SymmetricMatrix::new(2, vec![curvature(0), 0.0, curvature(1)]))
     }
 
-    fn minimize(mut state: Newton, f: impl Fn(&[f64]) -> (f64, Vec<f64>, Symmetric)) -> (Newton, Status) {
+    fn minimize(
+        mut state: NewtonOptimizer,
+        f: impl Fn(&[f64]) -> (f64, Vec<f64>, SymmetricMatrix),
+    ) -> (NewtonOptimizer, OptimizerStatus) {
         loop {
             let (value, gradient, hessian) = f(state.ask());
             let hessian = state.wants_hessian().then_some(hessian);
             let status = state.tell(value, &gradient, hessian);
             state = crate::program::decode("state", &crate::program::encode(&state)).expect("round trip");
-            if status != Status::Continue {
+            if status != OptimizerStatus::Continue {
                 return (state, status);
             }
         }
     }
 
     #[test]
-    fn smooth_and_penalised_problems_converge() {
-        let (state, status) = minimize(Newton::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], false, STOP), steep);
-        assert_eq!(status, Status::Converged);
+    fn smooth_and_penalized_problems_converge() {
+        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], false, STOP), quartic);
+        assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[0] - 3.0).abs() < 1e-9 && (state.point()[1] + 2.0).abs() < 1e-9, "{:?}", state.point());
-        let (state, status) = minimize(Newton::new(vec![0.0; 2], vec![5.0, 200.0], vec![0.0; 2], false, STOP), steep);
-        assert_eq!((status, state.point()[1]), (Status::Converged, 0.0));
+        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![5.0, 200.0], vec![0.0; 2], false, STOP), quartic);
+        assert_eq!((status, state.point()[1]), (OptimizerStatus::Converged, 0.0));
         // 1 d + 4 d³ = −5 has the root d = −1.
         assert!((state.point()[0] - 2.0).abs() < 1e-9, "{:?}", state.point());
     }
@@ -252,29 +262,29 @@ mod tests {
     #[test]
     fn a_quadratic_takes_one_step() {
         let f = |x: &[f64]| {
-            let h = Symmetric::new(2, vec![2.0, 1.0, 3.0]);
-            let hx = h.times(x);
+            let h = SymmetricMatrix::new(2, vec![2.0, 1.0, 3.0]);
+            let hx = h.multiply_vector(x);
             (0.5 * dot(x, &hx) - x[0] - 2.0 * x[1], vec![hx[0] - 1.0, hx[1] - 2.0], h)
         };
-        let (state, status) = minimize(Newton::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], true, STOP), f);
-        assert_eq!((status, state.iterations()), (Status::Converged, 1));
+        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], true, STOP), f);
+        assert_eq!((status, state.iterations()), (OptimizerStatus::Converged, 1));
         assert!((state.point()[0] - 0.2).abs() < 1e-15 && (state.point()[1] - 0.6).abs() < 1e-15);
         assert!((state.objective() - f(state.point()).0).abs() < 1e-15);
     }
 
     #[test]
-    fn trials_that_are_not_finite_are_stepped_back_from() {
+    fn backtracks_from_non_finite_trial_points() {
         // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
         let bowl = |x: &[f64]| match x[0] {
             x if x > 0.0 => {
-                let curvature = Symmetric::new(1, vec![200.0 / (x * x * x)]);
+                let curvature = SymmetricMatrix::new(1, vec![200.0 / (x * x * x)]);
                 (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)], curvature)
             }
-            _ => (f64::NAN, vec![f64::INFINITY], Symmetric::new(1, vec![f64::NAN])),
+            _ => (f64::NAN, vec![f64::INFINITY], SymmetricMatrix::new(1, vec![f64::NAN])),
         };
         for l1 in [0.0, 1e-9] {
-            let (state, status) = minimize(Newton::new(vec![5.0], vec![l1], vec![0.0], false, STOP), bowl);
-            assert_eq!(status, Status::Converged);
+            let (state, status) = minimize(NewtonOptimizer::new(vec![5.0], vec![l1], vec![0.0], false, STOP), bowl);
+            assert_eq!(status, OptimizerStatus::Converged);
             assert!((state.point()[0] - 1.0).abs() < 1e-6 && state.is_finite(), "{:?}", state.point());
         }
     }

@@ -5,11 +5,11 @@
 //! once, whatever the number of workers.
 
 use super::reduce_scatter::{ExchangeOffer, ExchangePlan, ReduceScatter, repeat_task, slice_evenly};
-use crate::algorithm::{Algorithm, LearnError, Progress};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 
 /// An algorithm whose partial has vectors that are merged element by element. Its `merge` must accept two partials whose
 /// vectors are cut to the same range.
-pub trait ElementwisePartial: Algorithm<Partial: Clone> {
+pub trait ElementwisePartial: DistributedAlgorithm<Partial: Clone> {
     /// Returns the approximate size of the long vectors in a partial of the next step.
     fn estimate_vector_bytes(&self, state: &Self::State) -> usize;
     /// Returns the long vectors of a partial. Its other fields are small, and every owner merges them.
@@ -35,22 +35,28 @@ impl<A: ElementwisePartial> ReduceScatter for A {
         let vectors: Vec<Vec<f64>> = A::select_vectors(&mut partial).into_iter().map(std::mem::take).collect();
         let cut = |index: usize| {
             let mut piece = partial.clone();
-            for (own, whole) in A::select_vectors(&mut piece).into_iter().zip(&vectors) {
-                *own = whole[slice_evenly(whole.len(), count, index)].to_vec();
+            for (piece_vector, whole) in A::select_vectors(&mut piece).into_iter().zip(&vectors) {
+                *piece_vector = whole[slice_evenly(whole.len(), count, index)].to_vec();
             }
             Some(piece)
         };
         (0..count).map(cut).collect()
     }
 
-    fn reduce(&self, (): (), _: &[A::Chapter], total: Option<A::Partial>, (): &mut ()) -> Result<Self::Reduced, LearnError> {
+    fn reduce(
+        &self,
+        (): (),
+        _: &[A::BroadcastVariable],
+        total: Option<A::Partial>,
+        (): &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
         Ok(total)
     }
 
-    fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError> {
+    fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
         let total = results.into_iter().flatten().flatten().reduce(|mut total, mut piece| {
-            for (whole, own) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
-                whole.append(own);
+            for (whole, piece_vector) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
+                whole.append(piece_vector);
             }
             total
         });

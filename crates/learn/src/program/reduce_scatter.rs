@@ -12,8 +12,8 @@
 
 use std::any::Any;
 
-use super::{Chapters, Partial, State, decode, encode, foreign};
-use crate::algorithm::{Algorithm, LearnError, Progress, Wire};
+use super::{BroadcastVariables, ErasedPartial, ProgramState, decode, encode, program_mismatch_error};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, WireValue};
 
 /// The cluster that is available for the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,15 +64,15 @@ pub struct OwnerTask<Request = Vec<u8>> {
 }
 
 /// An algorithm whose partials can be partitioned.
-pub trait ReduceScatter: Algorithm {
+pub trait ReduceScatter: DistributedAlgorithm {
     /// Tells a worker how to split its partial.
-    type Routing: Wire;
+    type Routing: WireValue;
     /// Tells an owner what to compute from its partition.
-    type Request: Wire;
+    type Request: WireValue;
     /// The state that an owner keeps between steps. It can be lost at any time.
     type OwnerCache: Default + Send + 'static;
     /// The result of one partition.
-    type Reduced: Wire;
+    type Reduced: WireValue;
 
     /// Plans the next step, or returns `None` if the coordinator merges its partials. It is called before every
     /// [`DistributedAlgorithm::step_input`], and may change only parts of the state that are not checkpointed.
@@ -83,7 +83,7 @@ pub trait ReduceScatter: Algorithm {
     fn reduce(
         &self,
         request: Self::Request,
-        chapters: &[Self::Chapter],
+        chapters: &[Self::BroadcastVariable],
         total: Option<Self::Partial>,
         cache: &mut Self::OwnerCache,
     ) -> Result<Self::Reduced, LearnError>;
@@ -93,7 +93,7 @@ pub trait ReduceScatter: Algorithm {
     }
     /// Updates the state from the results of all partitions, in place of [`DistributedAlgorithm::update`]. Idle
     /// partitions are `None`.
-    fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError>;
+    fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError>;
 }
 
 /// A [`ReduceScatter::OwnerCache`] of any algorithm. The default is empty.
@@ -113,24 +113,24 @@ impl ErasedOwnerCache {
 /// [`ReduceScatter`] with its types erased. Everything that leaves a process is bytes.
 pub trait ErasedReduceScatter: Send + Sync {
     /// See [`ReduceScatter::plan`].
-    fn plan_step(&self, state: &mut State, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError>;
+    fn plan_step(&self, state: &mut ProgramState, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError>;
     /// See [`ReduceScatter::split`].
-    fn split_partial(&self, routing: &[u8], partial: Partial) -> Result<Vec<Option<Partial>>, LearnError>;
+    fn split_partial(&self, routing: &[u8], partial: ErasedPartial) -> Result<Vec<Option<ErasedPartial>>, LearnError>;
     /// See [`ReduceScatter::reduce`].
     fn reduce_partition(
         &self,
         request: &[u8],
-        chapters: &Chapters,
-        total: Option<Partial>,
+        chapters: &BroadcastVariables,
+        total: Option<ErasedPartial>,
         cache: &mut ErasedOwnerCache,
     ) -> Result<Vec<u8>, LearnError>;
     /// See [`ReduceScatter::gather`].
-    fn gather_results(&self, state: &mut State, results: &[Option<&[u8]>]) -> Result<Progress, LearnError>;
+    fn gather_results(&self, state: &mut ProgramState, results: &[Option<&[u8]>]) -> Result<AlgorithmProgress, LearnError>;
 }
 
 impl<A: ReduceScatter> ErasedReduceScatter for A {
-    fn plan_step(&self, state: &mut State, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError> {
-        let state = state.0.downcast_mut().ok_or_else(|| foreign("state"))?;
+    fn plan_step(&self, state: &mut ProgramState, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError> {
+        let state = state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?;
         let erase =
             |task: OwnerTask<A::Request>| OwnerTask { request: encode(&task.request), needs_partials: task.needs_partials };
         Ok(self.plan(state, offer).map(|plan| ExchangePlan {
@@ -139,31 +139,31 @@ impl<A: ReduceScatter> ErasedReduceScatter for A {
         }))
     }
 
-    fn split_partial(&self, routing: &[u8], partial: Partial) -> Result<Vec<Option<Partial>>, LearnError> {
-        let pieces = self.split(&decode("routing", routing)?, partial.typed()?);
-        Ok(pieces.into_iter().map(|piece| piece.map(Partial::new)).collect())
+    fn split_partial(&self, routing: &[u8], partial: ErasedPartial) -> Result<Vec<Option<ErasedPartial>>, LearnError> {
+        let pieces = self.split(&decode("routing", routing)?, partial.into_typed()?);
+        Ok(pieces.into_iter().map(|piece| piece.map(ErasedPartial::new)).collect())
     }
 
     fn reduce_partition(
         &self,
         request: &[u8],
-        chapters: &Chapters,
-        total: Option<Partial>,
+        chapters: &BroadcastVariables,
+        total: Option<ErasedPartial>,
         cache: &mut ErasedOwnerCache,
     ) -> Result<Vec<u8>, LearnError> {
         // The cache is taken out, so that an error or a panic leaves it empty instead of half updated.
         let taken = std::mem::take(cache).value.and_then(|value| value.downcast::<A::OwnerCache>().ok());
         let mut typed = taken.unwrap_or_default();
-        let total = total.map(Partial::typed).transpose()?;
-        let reduced = self.reduce(decode("request", request)?, chapters.first(chapters.len())?, total, &mut typed)?;
+        let total = total.map(ErasedPartial::into_typed).transpose()?;
+        let reduced = self.reduce(decode("request", request)?, chapters.typed_prefix(chapters.len())?, total, &mut typed)?;
         *cache = ErasedOwnerCache { bytes: self.measure_cache(&typed), value: Some(typed) };
         Ok(encode(&reduced))
     }
 
-    fn gather_results(&self, state: &mut State, results: &[Option<&[u8]>]) -> Result<Progress, LearnError> {
+    fn gather_results(&self, state: &mut ProgramState, results: &[Option<&[u8]>]) -> Result<AlgorithmProgress, LearnError> {
         let results = results.iter().map(|result| result.map(|bytes| decode("result of a partition", bytes)).transpose());
         let results = results.collect::<Result<_, _>>()?;
-        self.gather(state.0.downcast_mut().ok_or_else(|| foreign("state"))?, results)
+        self.gather(state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?, results)
     }
 }
 

@@ -7,8 +7,8 @@
 //!   relative to the byte that holds the lowest possible bit. The magnitude has no leading or trailing zero bytes.
 //! * If there are non-finite terms, the counts of NaN, +∞ and −∞.
 
-use super::exact::Exact;
-use super::number::Number;
+use super::big_float::BigFloat;
+use super::exact::ExactAccumulator;
 
 /// The error for bytes that are not a valid serialized aggregate state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -28,24 +28,24 @@ pub(super) fn write_count(to: &mut Vec<u8>, mut n: u64) {
 }
 
 /// A cursor over a serialized aggregate state.
-pub(super) struct Reader<'a> {
+pub(super) struct ExactStateReader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ExactStateReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, at: 0 }
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], StateError> {
-        let taken = self.bytes[self.at..].get(..length).ok_or_else(|| self.damaged())?;
+        let taken = self.bytes[self.at..].get(..length).ok_or_else(|| self.corruption_error())?;
         self.at += length;
         Ok(taken)
     }
 
     /// Reads a LEB128 varint.
-    pub fn count(&mut self) -> Result<u64, StateError> {
+    pub fn read_count(&mut self) -> Result<u64, StateError> {
         let mut n = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.take(1)?[0];
@@ -54,29 +54,29 @@ impl<'a> Reader<'a> {
                 return Ok(n);
             }
         }
-        Err(self.damaged())
+        Err(self.corruption_error())
     }
 
     /// Returns an error unless all bytes have been read.
-    pub fn end(&self) -> Result<(), StateError> {
-        if self.at == self.bytes.len() { Ok(()) } else { Err(self.damaged()) }
+    pub fn expect_end(&self) -> Result<(), StateError> {
+        if self.at == self.bytes.len() { Ok(()) } else { Err(self.corruption_error()) }
     }
 
-    fn damaged(&self) -> StateError {
+    fn corruption_error(&self) -> StateError {
         StateError { at: self.at, length: self.bytes.len() }
     }
 }
 
-impl<const N: usize> Exact<N> {
+impl<const N: usize> ExactAccumulator<N> {
     /// The lowest possible exponent, in bytes, rounded down.
-    const LOWEST_BYTE: i32 = Self::LOWEST.div_euclid(8);
+    const LOWEST_BYTE: i32 = Self::MIN_EXPONENT.div_euclid(8);
     /// The maximum length in bytes of a sum of up to 2^64 terms.
-    const MOST_BYTES: usize = 34 * 8 * (N / 2);
+    const MAX_BYTES: usize = 34 * 8 * (N / 2);
 
     /// Appends the canonical bytes.
     pub fn write(&self, to: &mut Vec<u8>) {
-        let number = self.number();
-        let specials = self.specials();
+        let number = self.to_big_float();
+        let specials = self.non_finite_counts();
         let flags = u64::from(number.negative()) << 1 | u64::from(specials != [0; 3]);
         if number.is_zero() {
             write_count(to, flags);
@@ -89,48 +89,48 @@ impl<const N: usize> Exact<N> {
     }
 
     /// Reads a serialized sum and adds it to this one. Returns the number of newly allocated heap bytes.
-    pub(super) fn read(&mut self, from: &mut Reader) -> Result<usize, StateError> {
-        let header = from.count()?;
-        let mut grown = 0;
+    pub(super) fn read(&mut self, from: &mut ExactStateReader) -> Result<usize, StateError> {
+        let header = from.read_count()?;
+        let mut allocated = 0;
         let length = (header >> 2) as usize;
         if length > 0 {
-            let place = from.take(2)?;
-            let place = usize::from(u16::from_le_bytes([place[0], place[1]]));
-            if length > Self::MOST_BYTES || place + length > Self::MOST_BYTES {
-                return Err(from.damaged());
+            let position = from.take(2)?;
+            let position = usize::from(u16::from_le_bytes([position[0], position[1]]));
+            if length > Self::MAX_BYTES || position + length > Self::MAX_BYTES {
+                return Err(from.corruption_error());
             }
             let limbs = from.take(length)?.chunks(8).map(|c| {
                 let mut word = [0; 8];
                 word[..c.len()].copy_from_slice(c);
                 u64::from_le_bytes(word)
             });
-            let number = Number::new(header & 2 != 0, limbs.collect(), 8 * (place as i32 + Self::LOWEST_BYTE));
-            if number.is_zero() || number.exponent() < Self::LOWEST {
-                return Err(from.damaged());
+            let number = BigFloat::new(header & 2 != 0, limbs.collect(), 8 * (position as i32 + Self::LOWEST_BYTE));
+            if number.is_zero() || number.exponent() < Self::MIN_EXPONENT {
+                return Err(from.corruption_error());
             }
-            grown = self.put_any(number.limbs(), number.exponent(), number.negative());
+            allocated = self.add_limbs(number.limbs(), number.exponent(), number.negative());
         }
         if header & 1 != 0 {
-            let specials = [from.count()?, from.count()?, from.count()?];
-            grown += self.put_specials(specials);
+            let specials = [from.read_count()?, from.read_count()?, from.read_count()?];
+            allocated += self.add_non_finite_counts(specials);
         }
-        Ok(grown)
+        Ok(allocated)
     }
 }
 
-fn write_number(to: &mut Vec<u8>, number: &Number, flags: u64, lowest_byte: i32) {
-    let place = number.exponent().div_euclid(8);
+fn write_number(to: &mut Vec<u8>, number: &BigFloat, flags: u64, lowest_byte: i32) {
+    let position = number.exponent().div_euclid(8);
     let bits = number.exponent().rem_euclid(8) as u32;
     let limbs = number.limbs();
     let used = 64 * limbs.len() + bits as usize - limbs.last().map_or(0, |top| top.leading_zeros()) as usize;
     let length = used.div_ceil(8);
     write_count(to, (length as u64) << 2 | flags);
-    to.extend_from_slice(&((place - lowest_byte) as u16).to_le_bytes());
+    to.extend_from_slice(&((position - lowest_byte) as u16).to_le_bytes());
     let end = to.len() + length;
-    let mut spilled = 0;
+    let mut carry = 0;
     for limb in limbs.iter().chain([&0]) {
-        let word = limb << bits | spilled;
-        spilled = if bits == 0 { 0 } else { limb >> (64 - bits) };
+        let word = limb << bits | carry;
+        carry = if bits == 0 { 0 } else { limb >> (64 - bits) };
         let left = end - to.len();
         to.extend_from_slice(&word.to_le_bytes()[..left.min(8)]);
     }

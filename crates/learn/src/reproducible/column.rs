@@ -1,43 +1,43 @@
 //! Vectorized exact summation of columns. Each term is split into two integers, which are summed in SIMD registers.
 
-use super::exact::Exact;
-use crate::kernels::level::Kernel;
-use crate::kernels::{Level, Vector};
+use super::exact::ExactAccumulator;
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{SimdLevel, SimdVector};
 use crate::math::two_product;
 
 /// The number of terms per block. The sum of this many 51-bit integers fits in 64 bits.
-const BLOCK: usize = 1024;
+const BLOCK_TERMS: usize = 1024;
 /// Blocks shorter than this are added term by term.
-const FEW: usize = 48;
+const MIN_SIMD_TERMS: usize = 48;
 /// The number of bits of a term that each of its two integers captures.
-const TAKEN: i32 = 51;
+const SPLIT_BITS: i32 = 51;
 
 /// Adds all values of a column to `sum`, and returns the number of newly allocated heap bytes. The instruction set only
 /// affects speed.
-pub fn add_column(level: Level, column: &[f64], sum: &mut Exact<2>) -> usize {
-    let mut grown = 0;
-    for block in column.chunks(BLOCK) {
-        let total = if block.len() < FEW { None } else { level.run(Block(block)) };
-        grown += match total {
+pub fn add_column(level: SimdLevel, column: &[f64], sum: &mut ExactAccumulator<2>) -> usize {
+    let mut allocated = 0;
+    for block in column.chunks(BLOCK_TERMS) {
+        let total = if block.len() < MIN_SIMD_TERMS { None } else { level.run(BlockSumKernel(block)) };
+        allocated += match total {
             Some(total) => total.add_to(sum),
             None => block.iter().map(|x| sum.add(*x)).sum(),
         };
     }
-    grown
+    allocated
 }
 
 /// Adds the elementwise products of two equally long columns to `sum`, and returns the number of newly allocated heap
 /// bytes.
-pub fn add_products(level: Level, x: &[f64], y: &[f64], sum: &mut Exact<4>) -> usize {
-    let mut grown = 0;
-    for (x, y) in x.chunks(BLOCK).zip(y.chunks(BLOCK)) {
-        let totals = if x.len() < FEW { None } else { level.run(Products { x, y }) };
-        grown += match totals {
+pub fn add_products(level: SimdLevel, x: &[f64], y: &[f64], sum: &mut ExactAccumulator<4>) -> usize {
+    let mut allocated = 0;
+    for (x, y) in x.chunks(BLOCK_TERMS).zip(y.chunks(BLOCK_TERMS)) {
+        let totals = if x.len() < MIN_SIMD_TERMS { None } else { level.run(BlockProductKernel { x, y }) };
+        allocated += match totals {
             Some([upper, lower]) => upper.add_to(sum) + lower.add_to(sum),
             None => x.iter().zip(y).map(|(x, y)| sum.add(*x, *y)).sum(),
         };
     }
-    grown
+    allocated
 }
 
 /// An exact total: integer · 2^exponent.
@@ -47,9 +47,9 @@ struct BlockTotal {
 }
 
 impl BlockTotal {
-    fn add_to<const N: usize>(self, sum: &mut Exact<N>) -> usize {
+    fn add_to<const N: usize>(self, sum: &mut ExactAccumulator<N>) -> usize {
         let magnitude = self.integer.unsigned_abs();
-        sum.put_any(&[magnitude as u64, (magnitude >> 64) as u64], self.exponent, self.integer < 0)
+        sum.add_limbs(&[magnitude as u64, (magnitude >> 64) as u64], self.exponent, self.integer < 0)
     }
 }
 
@@ -60,14 +60,14 @@ impl BlockTotal {
 /// has bits below both parts, or has an extreme magnitude. The caller must then add the block term by term.
 ///
 /// Only integers are carried between iterations, so the compiler is free to vectorize the loop.
-struct Block<'a>(&'a [f64]);
+struct BlockSumKernel<'a>(&'a [f64]);
 
-impl Kernel for Block<'_> {
+impl SimdKernel for BlockSumKernel<'_> {
     type Output = Option<BlockTotal>;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Self::Output {
-        total(self.0, largest_exponent(self.0))
+    fn run<V: SimdVector>(self) -> Self::Output {
+        sum_block(self.0, largest_exponent(self.0))
     }
 }
 
@@ -75,39 +75,39 @@ impl Kernel for Block<'_> {
 ///
 /// Dekker's algorithm splits each product into two `f64` values, which are summed separately. The output is `None` if a
 /// product cannot be split exactly or either sum fails.
-struct Products<'a> {
+struct BlockProductKernel<'a> {
     x: &'a [f64],
     y: &'a [f64],
 }
 
-impl Kernel for Products<'_> {
+impl SimdKernel for BlockProductKernel<'_> {
     type Output = Option<[BlockTotal; 2]>;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Self::Output {
+    fn run<V: SimdVector>(self) -> Self::Output {
         // Factors below 2^500 cannot overflow. This check also rejects NaN and infinity.
         if largest_exponent(self.x) >= 500 || largest_exponent(self.y) >= 500 {
             return None;
         }
-        let (mut upper, mut lower) = ([0.0; BLOCK], [0.0; BLOCK]);
-        let mut vanished = 0;
+        let (mut upper, mut lower) = ([0.0; BLOCK_TERMS], [0.0; BLOCK_TERMS]);
+        let mut underflowed = 0;
         for (((x, y), upper), lower) in self.x.iter().zip(self.y).zip(&mut upper).zip(&mut lower) {
             (*upper, *lower) = two_product(*x, *y);
-            vanished |= u64::from((*upper == 0.0) & (*x != 0.0) & (*y != 0.0));
+            underflowed |= u64::from((*upper == 0.0) & (*x != 0.0) & (*y != 0.0));
         }
         let (upper, lower) = (&upper[..self.x.len()], &lower[..self.x.len()]);
         let largest = largest_exponent(upper);
         // Past this check, every product that the block total can represent is above 2^-500, so its low part is exact.
-        if vanished != 0 || largest != -1023 && largest < -399 {
+        if underflowed != 0 || largest != -1023 && largest < -399 {
             return None;
         }
-        Some([total(upper, largest)?, total(lower, largest_exponent(lower))?])
+        Some([sum_block(upper, largest)?, sum_block(lower, largest_exponent(lower))?])
     }
 }
 
 /// Returns the exact total of a block, given its largest exponent, or `None` if two integers per term are not enough.
 #[inline(always)]
-fn total(terms: &[f64], largest: i32) -> Option<BlockTotal> {
+fn sum_block(terms: &[f64], largest: i32) -> Option<BlockTotal> {
     if largest == -1023 {
         let zeros = terms.iter().all(|x| *x == 0.0);
         return zeros.then_some(BlockTotal { integer: 0, exponent: 0 });
@@ -116,10 +116,10 @@ fn total(terms: &[f64], largest: i32) -> Option<BlockTotal> {
         return None;
     }
     // Every term is less than 2^(largest + 1), which is 2^50 · 2^upper.
-    let upper = largest - (TAKEN - 2);
-    let lower = upper - TAKEN;
-    let [high, low, lost] = read_off(terms, magic(upper), magic(lower));
-    let integer = (i128::from(high as i64) << TAKEN) + i128::from(low as i64);
+    let upper = largest - (SPLIT_BITS - 2);
+    let lower = upper - SPLIT_BITS;
+    let [high, low, lost] = split_and_sum(terms, magic(upper), magic(lower));
+    let integer = (i128::from(high as i64) << SPLIT_BITS) + i128::from(low as i64);
     (lost == 0).then_some(BlockTotal { integer, exponent: lower })
 }
 
@@ -142,7 +142,7 @@ fn largest_exponent(terms: &[f64]) -> i32 {
 
 /// Returns the sums of the terms' upper and lower integers, and the bitwise OR of the remainders that neither captures.
 #[inline(always)]
-fn read_off(terms: &[f64], upper: f64, lower: f64) -> [u64; 3] {
+fn split_and_sum(terms: &[f64], upper: f64, lower: f64) -> [u64; 3] {
     let (mut highs, mut lows, mut lost) = (0u64, 0u64, 0u64);
     for x in terms {
         let high = x + upper;
@@ -152,6 +152,6 @@ fn read_off(terms: &[f64], upper: f64, lower: f64) -> [u64; 3] {
         lows = lows.wrapping_add(low.to_bits());
         lost |= (rest - (low - lower)).to_bits() << 1;
     }
-    let all = |magic: f64| magic.to_bits().wrapping_mul(terms.len() as u64);
-    [highs.wrapping_sub(all(upper)), lows.wrapping_sub(all(lower)), lost]
+    let total_bias = |magic: f64| magic.to_bits().wrapping_mul(terms.len() as u64);
+    [highs.wrapping_sub(total_bias(upper)), lows.wrapping_sub(total_bias(lower)), lost]
 }

@@ -1,8 +1,8 @@
 //! Exact accumulator for floating-point sums: a sliding fixed-point window that falls back to a superaccumulator.
 
-use super::limbs::Limbs;
-use super::number::{Leading, Number};
-use super::wide::Wide;
+use super::big_float::{BigFloat, TruncatedFloat};
+use super::limbs::LimbVec;
+use super::superaccumulator::SuperAccumulator;
 
 /// The number of bits in an `f64` significand.
 const SIGNIFICAND: u32 = 53;
@@ -15,32 +15,32 @@ const UNSET: i32 = 1 << 20;
 /// window is centered on the first term and moves when necessary. Both representations are exact, so equal multisets of
 /// terms give equal results and equal bytes regardless of which one is in use.
 #[derive(Debug, Clone)]
-pub struct Exact<const N: usize>(Form<N>);
+pub struct ExactAccumulator<const N: usize>(Representation<N>);
 
 #[derive(Debug, Clone)]
-enum Form<const N: usize> {
+enum Representation<const N: usize> {
     Narrow { exponent: i32, limbs: [u64; N] },
-    Wide(Box<Wide>),
+    Wide(Box<SuperAccumulator>),
 }
 
-impl<const N: usize> Default for Exact<N> {
+impl<const N: usize> Default for ExactAccumulator<N> {
     fn default() -> Self {
-        Self(Form::Narrow { exponent: UNSET, limbs: [0; N] })
+        Self(Representation::Narrow { exponent: UNSET, limbs: [0; N] })
     }
 }
 
 /// A finite `f64` decomposed as ± significand · 2^exponent.
 #[derive(Clone, Copy)]
-struct Parts {
+struct FloatParts {
     negative: bool,
     significand: u64,
     exponent: i32,
 }
 
-impl Parts {
+impl FloatParts {
     /// Decomposes `x`, or returns `None` if it is not finite.
     #[inline(always)]
-    fn of(x: f64) -> Option<Self> {
+    fn decompose(x: f64) -> Option<Self> {
         let bits = x.to_bits();
         let biased = (bits >> 52) as i32 & 0x7ff;
         if biased == 0x7ff {
@@ -52,101 +52,103 @@ impl Parts {
     }
 }
 
-impl Exact<2> {
+impl ExactAccumulator<2> {
     /// Adds a term, and returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn add(&mut self, x: f64) -> usize {
-        match Parts::of(x) {
-            Some(p) => self.put(p.significand.into(), p.exponent, p.negative),
-            None => self.count(x, 1),
+        match FloatParts::decompose(x) {
+            Some(p) => self.add_term(p.significand.into(), p.exponent, p.negative),
+            None => self.count_non_finite(x, 1),
         }
     }
 
     /// Removes a term; the inverse of [`Self::add`]. Returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn retract(&mut self, x: f64) -> usize {
-        match Parts::of(x) {
-            Some(p) => self.put(p.significand.into(), p.exponent, !p.negative),
-            None => self.count(x, u64::MAX),
+        match FloatParts::decompose(x) {
+            Some(p) => self.add_term(p.significand.into(), p.exponent, !p.negative),
+            None => self.count_non_finite(x, u64::MAX),
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn count(&mut self, x: f64, by: u64) -> usize {
-        let grown = self.widen();
-        if let Form::Wide(wide) = &mut self.0 {
-            wide.count(x, by);
+    fn count_non_finite(&mut self, x: f64, delta: u64) -> usize {
+        let allocated = self.widen();
+        if let Representation::Wide(wide) = &mut self.0 {
+            wide.count_non_finite(x, delta);
         }
-        grown
+        allocated
     }
 
     /// Returns the sum, correctly rounded (ties to even). A zero sum is +0.
     pub fn value(&self) -> f64 {
         match &self.0 {
-            Form::Narrow { exponent, limbs } => {
-                let window = joined(limbs);
-                Leading::of(window < 0, window.unsigned_abs(), *exponent).nearest()
+            Representation::Narrow { exponent, limbs } => {
+                let window = limbs_to_i128(limbs);
+                TruncatedFloat::from_u128(window < 0, window.unsigned_abs(), *exponent).round_to_f64()
             }
-            Form::Wide(wide) => wide.special().unwrap_or_else(|| self.number().nearest()),
+            Representation::Wide(wide) => wide.non_finite_value().unwrap_or_else(|| self.to_big_float().round_to_f64()),
         }
     }
 
     /// Returns the sum divided by `count`, correctly rounded (ties to even).
-    pub fn over(&self, count: u64) -> f64 {
+    pub fn divided_by(&self, count: u64) -> f64 {
         match &self.0 {
-            Form::Narrow { exponent, limbs } => {
-                let window = joined(limbs);
-                Leading::quotient(window < 0, window.unsigned_abs(), *exponent, count).nearest()
+            Representation::Narrow { exponent, limbs } => {
+                let window = limbs_to_i128(limbs);
+                TruncatedFloat::quotient(window < 0, window.unsigned_abs(), *exponent, count).round_to_f64()
             }
-            Form::Wide(wide) => wide.special().unwrap_or_else(|| self.number().over(&Number::count(count)).nearest()),
+            Representation::Wide(wide) => wide
+                .non_finite_value()
+                .unwrap_or_else(|| self.to_big_float().divided_by(&BigFloat::from_u64(count)).round_to_f64()),
         }
     }
 }
 
-impl Exact<4> {
+impl ExactAccumulator<4> {
     /// Adds the product `x * y`, and returns the number of newly allocated heap bytes.
     ///
     /// A product with a non-finite factor is skipped. Callers detect those from the sums of the factors.
     #[inline(always)]
     pub fn add(&mut self, x: f64, y: f64) -> usize {
-        self.put_product(x, y, false)
+        self.add_product(x, y, false)
     }
 
     /// Removes a product; the inverse of [`Self::add`]. Returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn retract(&mut self, x: f64, y: f64) -> usize {
-        self.put_product(x, y, true)
+        self.add_product(x, y, true)
     }
 
     #[inline(always)]
-    fn put_product(&mut self, x: f64, y: f64, away: bool) -> usize {
-        let (Some(x), Some(y)) = (Parts::of(x), Parts::of(y)) else { return 0 };
+    fn add_product(&mut self, x: f64, y: f64, negate: bool) -> usize {
+        let (Some(x), Some(y)) = (FloatParts::decompose(x), FloatParts::decompose(y)) else { return 0 };
         let product = u128::from(x.significand) * u128::from(y.significand);
-        self.put(product, x.exponent + y.exponent, x.negative ^ y.negative ^ away)
+        self.add_term(product, x.exponent + y.exponent, x.negative ^ y.negative ^ negate)
     }
 }
 
-impl<const N: usize> Exact<N> {
+impl<const N: usize> ExactAccumulator<N> {
     /// The number of factors in a term.
     const FACTORS: usize = N / 2;
     /// The width of the window in bits.
     const BITS: i32 = 64 * N as i32;
     /// The largest left shift of a term that leaves the top two bits of the window free.
-    const REACH: u32 = 64 * N as u32 - 2 - SIGNIFICAND * Self::FACTORS as u32;
+    const MAX_SHIFT: u32 = 64 * N as u32 - 2 - SIGNIFICAND * Self::FACTORS as u32;
     /// The exponent of the lowest bit that a term can have.
-    pub(super) const LOWEST: i32 = -1074 * Self::FACTORS as i32;
+    pub(super) const MIN_EXPONENT: i32 = -1074 * Self::FACTORS as i32;
 
     /// Adds a single term ± magnitude · 2^exponent, with a fast path for terms that fit the current window.
     #[inline(always)]
-    fn put(&mut self, magnitude: u128, exponent: i32, negative: bool) -> usize {
-        if let Form::Narrow { exponent: at, limbs } = &mut self.0 {
+    fn add_term(&mut self, magnitude: u128, exponent: i32, negative: bool) -> usize {
+        if let Representation::Narrow { exponent: at, limbs } = &mut self.0 {
             let shift = (exponent - *at) as u32;
-            if shift <= Self::REACH && add_shifted(limbs, magnitude, shift, negative) {
+            if shift <= Self::MAX_SHIFT && add_shifted(limbs, magnitude, shift, negative) {
                 return 0;
             }
         }
-        self.put_any(&[magnitude as u64, (magnitude >> 64) as u64], exponent, negative)
+        self.add_limbs(&[magnitude as u64, (magnitude >> 64) as u64], exponent, negative)
     }
 
     /// Adds ± magnitude · 2^exponent, moving or widening the window if necessary. Returns the number of newly allocated
@@ -155,37 +157,39 @@ impl<const N: usize> Exact<N> {
     /// The value must be in the range of this kind of sum and have no bit below [`Self::MIN_EXPONENT`].
     #[cold]
     #[inline(never)]
-    pub(super) fn put_any(&mut self, magnitude: &[u64], exponent: i32, negative: bool) -> usize {
-        let Some((low, high)) = span(magnitude) else { return 0 };
+    pub(super) fn add_limbs(&mut self, magnitude: &[u64], exponent: i32, negative: bool) -> usize {
+        let Some((low, high)) = bit_span(magnitude) else { return 0 };
         let high = exponent + high;
         // Prefer a window that also covers the term's trailing zeros, so that similar terms fit without moving it
         // again.
-        if self.fit(exponent, high) || self.fit(exponent + low, high) {
-            let Form::Narrow { exponent: at, limbs } = &mut self.0 else { unreachable!("`fit_window` only succeeds for the narrow representation") };
-            let term = signed(shifted(magnitude, exponent - *at, 0), negative);
+        if self.fit_window(exponent, high) || self.fit_window(exponent + low, high) {
+            let Representation::Narrow { exponent: at, limbs } = &mut self.0 else {
+                unreachable!("`fit_window` only succeeds for the narrow representation")
+            };
+            let term = to_twos_complement(shift_limbs(magnitude, exponent - *at, 0), negative);
             let added = add_checked(limbs, &term);
             assert!(added, "the window must have space for the term");
             return 0;
         }
-        let grown = self.widen();
-        let Form::Wide(wide) = &mut self.0 else { unreachable!("the sum was just widened") };
-        wide.add(magnitude, (exponent - Self::LOWEST) as usize, negative);
-        grown
+        let allocated = self.widen();
+        let Representation::Wide(wide) = &mut self.0 else { unreachable!("the sum was just widened") };
+        wide.add(magnitude, (exponent - Self::MIN_EXPONENT) as usize, negative);
+        allocated
     }
 
     /// Moves the window so that it covers both bits `low..high` and the current value, with one bit to spare. Returns
     /// `false` if that is impossible.
-    fn fit(&mut self, low: i32, high: i32) -> bool {
-        let Form::Narrow { exponent, limbs } = &mut self.0 else { return false };
-        let own = signed_span(limbs).map_or((low, high), |(l, h)| (*exponent + l, *exponent + h));
-        let (low, high) = (low.min(own.0), high.max(own.1));
+    fn fit_window(&mut self, low: i32, high: i32) -> bool {
+        let Representation::Narrow { exponent, limbs } = &mut self.0 else { return false };
+        let current = signed_span(limbs).map_or((low, high), |(l, h)| (*exponent + l, *exponent + h));
+        let (low, high) = (low.min(current.0), high.max(current.1));
         let spare = Self::BITS - (high - low) - 2;
         if spare < 0 {
             return false;
         }
         if low < *exponent || high + 2 > *exponent + Self::BITS {
             let to = low - spare / 2;
-            *limbs = shifted(limbs.as_slice(), *exponent - to, fill(limbs));
+            *limbs = shift_limbs(limbs.as_slice(), *exponent - to, sign_extension(limbs));
             *exponent = to;
         }
         true
@@ -193,95 +197,95 @@ impl<const N: usize> Exact<N> {
 
     /// Switches to the superaccumulator, and returns the number of newly allocated heap bytes.
     fn widen(&mut self) -> usize {
-        if matches!(self.0, Form::Wide(_)) {
+        if matches!(self.0, Representation::Wide(_)) {
             return 0;
         }
-        let number = self.number();
-        let mut wide = Wide::new(Self::FACTORS);
+        let number = self.to_big_float();
+        let mut wide = SuperAccumulator::new(Self::FACTORS);
         if !number.is_zero() {
-            wide.add(number.limbs(), (number.exponent() - Self::LOWEST) as usize, number.negative());
+            wide.add(number.limbs(), (number.exponent() - Self::MIN_EXPONENT) as usize, number.negative());
         }
-        let heap = wide.heap();
-        self.0 = Form::Wide(Box::new(wide));
+        let heap = wide.heap_bytes();
+        self.0 = Representation::Wide(Box::new(wide));
         heap
     }
 
     /// Adds another sum, and returns the number of newly allocated heap bytes.
     pub fn merge(&mut self, other: &Self) -> usize {
         match &other.0 {
-            Form::Narrow { .. } => {
-                let number = other.number();
-                self.put_any(number.limbs(), number.exponent(), number.negative())
+            Representation::Narrow { .. } => {
+                let number = other.to_big_float();
+                self.add_limbs(number.limbs(), number.exponent(), number.negative())
             }
-            Form::Wide(theirs) => {
-                let grown = self.widen();
-                if let Form::Wide(ours) = &mut self.0 {
+            Representation::Wide(theirs) => {
+                let allocated = self.widen();
+                if let Representation::Wide(ours) = &mut self.0 {
                     ours.merge(theirs);
                 }
-                grown
+                allocated
             }
         }
     }
 
     /// Returns the heap size in bytes.
-    pub fn heap(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Form::Narrow { .. } => 0,
-            Form::Wide(wide) => wide.heap(),
+            Representation::Narrow { .. } => 0,
+            Representation::Wide(wide) => wide.heap_bytes(),
         }
     }
 
     /// Returns the NaN or infinity that the non-finite terms sum to, or `None` if there are none.
     #[inline]
-    pub fn special(&self) -> Option<f64> {
+    pub fn non_finite_value(&self) -> Option<f64> {
         match &self.0 {
-            Form::Narrow { .. } => None,
-            Form::Wide(wide) => wide.special(),
+            Representation::Narrow { .. } => None,
+            Representation::Wide(wide) => wide.non_finite_value(),
         }
     }
 
     /// Returns the counts of NaN, +∞ and −∞ terms.
-    pub(super) fn specials(&self) -> [u64; 3] {
+    pub(super) fn non_finite_counts(&self) -> [u64; 3] {
         match &self.0 {
-            Form::Narrow { .. } => [0; 3],
-            Form::Wide(wide) => [wide.nan, wide.plus, wide.minus],
+            Representation::Narrow { .. } => [0; 3],
+            Representation::Wide(wide) => [wide.nan, wide.pos_infinity, wide.neg_infinity],
         }
     }
 
     /// Adds counts of NaN, +∞ and −∞ terms.
-    pub(super) fn put_specials(&mut self, counts: [u64; 3]) -> usize {
-        let mut terms = Wide::new(Self::FACTORS);
-        [terms.nan, terms.plus, terms.minus] = counts;
-        self.merge(&Self(Form::Wide(Box::new(terms))))
+    pub(super) fn add_non_finite_counts(&mut self, counts: [u64; 3]) -> usize {
+        let mut terms = SuperAccumulator::new(Self::FACTORS);
+        [terms.nan, terms.pos_infinity, terms.neg_infinity] = counts;
+        self.merge(&Self(Representation::Wide(Box::new(terms))))
     }
 
     /// Returns the exact sum of the finite terms.
-    pub(super) fn number(&self) -> Number {
+    pub(super) fn to_big_float(&self) -> BigFloat {
         match &self.0 {
-            Form::Narrow { exponent, limbs } => of_signed(limbs, *exponent),
-            Form::Wide(wide) => of_signed(&wide.limbs, Self::LOWEST),
+            Representation::Narrow { exponent, limbs } => from_twos_complement(limbs, *exponent),
+            Representation::Wide(wide) => from_twos_complement(&wide.limbs, Self::MIN_EXPONENT),
         }
     }
 }
 
 /// Converts a two's complement integer times 2^exponent to a [`BigFloat`].
-fn of_signed(limbs: &[u64], exponent: i32) -> Number {
+fn from_twos_complement(limbs: &[u64], exponent: i32) -> BigFloat {
     let negative = limbs.last().is_some_and(|top| top >> 63 == 1);
-    let mut magnitude: Limbs = limbs.iter().copied().collect();
+    let mut magnitude: LimbVec = limbs.iter().copied().collect();
     if negative {
         let mut carry = true;
         for limb in magnitude.iter_mut() {
             (*limb, carry) = (!*limb).carrying_add(0, carry);
         }
     }
-    Number::new(negative, magnitude, exponent)
+    BigFloat::new(negative, magnitude, exponent)
 }
 
 /// Adds ± magnitude · 2^shift. On overflow, returns `false` and leaves the limbs unchanged.
 #[inline(always)]
 fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32, negative: bool) -> bool {
     if N == 2 {
-        let window = joined(limbs);
+        let window = limbs_to_i128(limbs);
         let term = (magnitude << shift) as i128;
         let Some(sum) = window.checked_add(if negative { -term } else { term }) else { return false };
         *limbs = std::array::from_fn(|i| (sum >> (64 * i)) as u64);
@@ -312,7 +316,7 @@ fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32
 
 /// Combines two limbs into an `i128`.
 #[inline(always)]
-fn joined(limbs: &[u64]) -> i128 {
+fn limbs_to_i128(limbs: &[u64]) -> i128 {
     (u128::from(limbs[1]) << 64 | u128::from(limbs[0])) as i128
 }
 
@@ -332,7 +336,7 @@ fn add_checked<const N: usize>(limbs: &mut [u64; N], term: &[u64; N]) -> bool {
 }
 
 /// Converts a sign and magnitude to two's complement.
-fn signed<const N: usize>(mut limbs: [u64; N], negative: bool) -> [u64; N] {
+fn to_twos_complement<const N: usize>(mut limbs: [u64; N], negative: bool) -> [u64; N] {
     if negative {
         let mut carry = true;
         for limb in &mut limbs {
@@ -351,17 +355,17 @@ fn word_at(limbs: &[u64], from: i32, fill: u64) -> u64 {
 }
 
 /// Returns `limbs` times 2^shift, truncated or extended to `N` limbs.
-fn shifted<const N: usize>(limbs: &[u64], shift: i32, fill: u64) -> [u64; N] {
+fn shift_limbs<const N: usize>(limbs: &[u64], shift: i32, fill: u64) -> [u64; N] {
     std::array::from_fn(|i| word_at(limbs, 64 * i as i32 - shift, fill))
 }
 
 /// Returns the limb that sign-extends a two's complement integer.
-fn fill(limbs: &[u64]) -> u64 {
+fn sign_extension(limbs: &[u64]) -> u64 {
     if limbs.last().is_some_and(|top| top >> 63 == 1) { u64::MAX } else { 0 }
 }
 
 /// Returns the half-open range of bit positions from the lowest to the highest set bit, or `None` for zero.
-fn span(limbs: &[u64]) -> Option<(i32, i32)> {
+fn bit_span(limbs: &[u64]) -> Option<(i32, i32)> {
     let first = limbs.iter().position(|l| *l != 0)?;
     let last = limbs.iter().rposition(|l| *l != 0)?;
     let low = 64 * first as u32 + limbs[first].trailing_zeros();
@@ -372,10 +376,10 @@ fn span(limbs: &[u64]) -> Option<(i32, i32)> {
 /// Like [`bit_span`], but for a two's complement integer. The range of a negative value may be one bit wider than
 /// necessary.
 fn signed_span<const N: usize>(limbs: &[u64; N]) -> Option<(i32, i32)> {
-    let (low, high) = span(limbs)?;
-    if fill(limbs) == 0 {
+    let (low, high) = bit_span(limbs)?;
+    if sign_extension(limbs) == 0 {
         return Some((low, high));
     }
-    let above = span(&limbs.map(|l| !l)).map_or(0, |(_, high)| high);
+    let above = bit_span(&limbs.map(|l| !l)).map_or(0, |(_, high)| high);
     Some((low, above + 1))
 }

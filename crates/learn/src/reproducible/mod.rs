@@ -23,17 +23,17 @@
 //! NaNs and infinities are counted, so they can be removed again. A result that depends on one is `f64::NAN` or the
 //! remaining infinity. A zero sum is +0. A sum overflows only if its true value does.
 
+mod big_float;
 mod bytes;
 mod column;
 mod exact;
 mod limbs;
-mod number;
-mod running;
+mod prefix_sums;
 mod sums;
-mod wide;
+mod superaccumulator;
 
 pub use bytes::StateError;
 pub use column::{add_column, add_products};
-pub use exact::Exact;
-pub use running::Running;
-pub use sums::{Fit, Of, Pair, Spread, Sums, Total};
+pub use exact::ExactAccumulator;
+pub use prefix_sums::ExactPrefixSums;
+pub use sums::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};

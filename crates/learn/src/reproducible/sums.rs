@@ -1,17 +1,17 @@
 //! Aggregate states built from exact sums, and the statistics computed from them: sum, mean, variance, covariance,
 //! correlation and linear regression.
 
-use super::bytes::{self, Reader, StateError};
+use super::big_float::{BigFloat, TruncatedFloat};
+use super::bytes::{self, ExactStateReader, StateError};
 use super::column::{add_column, add_products};
-use super::exact::Exact;
-use super::number::{Leading, Number};
-use crate::kernels::Level;
+use super::exact::ExactAccumulator;
+use crate::kernels::SimdLevel;
 
 /// An aggregate state of exact sums over rows of `C` columns.
 ///
 /// Equal multisets of rows give equal results and equal bytes, in whatever order the rows were added, merged and
 /// removed. The methods that modify the state return the number of newly allocated heap bytes.
-pub trait Sums<const C: usize>: Clone + Default {
+pub trait ExactAggregate<const C: usize>: Clone + Default {
     /// Adds a row.
     fn add(&mut self, row: [f64; C]) -> usize;
 
@@ -19,7 +19,7 @@ pub trait Sums<const C: usize>: Clone + Default {
     fn retract(&mut self, row: [f64; C]) -> usize;
 
     /// Adds rows, given as columns of equal length.
-    fn add_columns(&mut self, level: Level, columns: [&[f64]; C]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, columns: [&[f64]; C]) -> usize {
         let _ = level;
         (0..columns[0].len()).map(|i| self.add(columns.map(|c| c[i]))).sum()
     }
@@ -31,7 +31,7 @@ pub trait Sums<const C: usize>: Clone + Default {
     fn count(&self) -> u64;
 
     /// Returns the heap size in bytes.
-    fn heap(&self) -> usize;
+    fn heap_bytes(&self) -> usize;
 
     /// Appends the canonical bytes.
     fn write(&self, to: &mut Vec<u8>);
@@ -45,42 +45,42 @@ pub trait Sums<const C: usize>: Clone + Default {
 
 /// Count and sum of a column.
 #[derive(Debug, Clone, Default)]
-pub struct Total {
+pub struct SumState {
     n: u64,
-    x: Exact<2>,
+    x: ExactAccumulator<2>,
 }
 
 /// Count, sum and sum of squares of a column.
 #[derive(Debug, Clone, Default)]
-pub struct Spread {
+pub struct VarianceState {
     n: u64,
-    x: Exact<2>,
-    xx: Exact<4>,
+    x: ExactAccumulator<2>,
+    xx: ExactAccumulator<4>,
 }
 
 /// Count, sums and sum of products of two columns, `[y, x]`.
 #[derive(Debug, Clone, Default)]
-pub struct Pair {
+pub struct CovarianceState {
     n: u64,
-    y: Exact<2>,
-    x: Exact<2>,
-    xy: Exact<4>,
+    y: ExactAccumulator<2>,
+    x: ExactAccumulator<2>,
+    xy: ExactAccumulator<4>,
 }
 
 /// The state for correlation and linear regression over points `[y, x]`: a [`CovarianceState`] and both sums of
 /// squares.
 #[derive(Debug, Clone, Default)]
-pub struct Fit {
-    pair: Pair,
-    yy: Exact<4>,
-    xx: Exact<4>,
+pub struct RegressionState {
+    pair: CovarianceState,
+    yy: ExactAccumulator<4>,
+    xx: ExactAccumulator<4>,
 }
 
 /// Applies a single-column state to column `COLUMN` of two-column rows.
 #[derive(Debug, Clone, Default)]
-pub struct Of<S, const COLUMN: usize>(pub S);
+pub struct ProjectedState<S, const COLUMN: usize>(pub S);
 
-impl Sums<1> for Total {
+impl ExactAggregate<1> for SumState {
     #[inline(always)]
     fn add(&mut self, [x]: [f64; 1]) -> usize {
         self.n = self.n.wrapping_add(1);
@@ -93,7 +93,7 @@ impl Sums<1> for Total {
         self.x.retract(x)
     }
 
-    fn add_columns(&mut self, level: Level, [x]: [&[f64]; 1]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, [x]: [&[f64]; 1]) -> usize {
         self.n = self.n.wrapping_add(x.len() as u64);
         add_column(level, x, &mut self.x)
     }
@@ -107,8 +107,8 @@ impl Sums<1> for Total {
         self.n
     }
 
-    fn heap(&self) -> usize {
-        self.x.heap()
+    fn heap_bytes(&self) -> usize {
+        self.x.heap_bytes()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
@@ -117,15 +117,15 @@ impl Sums<1> for Total {
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = Reader::new(bytes);
-        self.n = self.n.wrapping_add(from.count()?);
-        let grown = self.x.read(&mut from)?;
-        from.end()?;
-        Ok(grown)
+        let mut from = ExactStateReader::new(bytes);
+        self.n = self.n.wrapping_add(from.read_count()?);
+        let allocated = self.x.read(&mut from)?;
+        from.expect_end()?;
+        Ok(allocated)
     }
 }
 
-impl Sums<1> for Spread {
+impl ExactAggregate<1> for VarianceState {
     #[inline(always)]
     fn add(&mut self, [x]: [f64; 1]) -> usize {
         self.n = self.n.wrapping_add(1);
@@ -138,7 +138,7 @@ impl Sums<1> for Spread {
         self.x.retract(x) + self.xx.retract(x, x)
     }
 
-    fn add_columns(&mut self, level: Level, [x]: [&[f64]; 1]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, [x]: [&[f64]; 1]) -> usize {
         self.n = self.n.wrapping_add(x.len() as u64);
         add_column(level, x, &mut self.x) + add_products(level, x, x, &mut self.xx)
     }
@@ -152,8 +152,8 @@ impl Sums<1> for Spread {
         self.n
     }
 
-    fn heap(&self) -> usize {
-        self.x.heap() + self.xx.heap()
+    fn heap_bytes(&self) -> usize {
+        self.x.heap_bytes() + self.xx.heap_bytes()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
@@ -163,22 +163,22 @@ impl Sums<1> for Spread {
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = Reader::new(bytes);
-        self.n = self.n.wrapping_add(from.count()?);
-        let grown = self.x.read(&mut from)? + self.xx.read(&mut from)?;
-        from.end()?;
-        Ok(grown)
+        let mut from = ExactStateReader::new(bytes);
+        self.n = self.n.wrapping_add(from.read_count()?);
+        let allocated = self.x.read(&mut from)? + self.xx.read(&mut from)?;
+        from.expect_end()?;
+        Ok(allocated)
     }
 }
 
-impl Pair {
-    fn read(&mut self, from: &mut Reader) -> Result<usize, StateError> {
-        self.n = self.n.wrapping_add(from.count()?);
+impl CovarianceState {
+    fn read(&mut self, from: &mut ExactStateReader) -> Result<usize, StateError> {
+        self.n = self.n.wrapping_add(from.read_count()?);
         Ok(self.y.read(from)? + self.x.read(from)? + self.xy.read(from)?)
     }
 }
 
-impl Sums<2> for Pair {
+impl ExactAggregate<2> for CovarianceState {
     #[inline(always)]
     fn add(&mut self, [y, x]: [f64; 2]) -> usize {
         self.n = self.n.wrapping_add(1);
@@ -191,7 +191,7 @@ impl Sums<2> for Pair {
         self.y.retract(y) + self.x.retract(x) + self.xy.retract(x, y)
     }
 
-    fn add_columns(&mut self, level: Level, [y, x]: [&[f64]; 2]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
         self.n = self.n.wrapping_add(y.len() as u64);
         add_column(level, y, &mut self.y) + add_column(level, x, &mut self.x) + add_products(level, x, y, &mut self.xy)
     }
@@ -205,8 +205,8 @@ impl Sums<2> for Pair {
         self.n
     }
 
-    fn heap(&self) -> usize {
-        self.y.heap() + self.x.heap() + self.xy.heap()
+    fn heap_bytes(&self) -> usize {
+        self.y.heap_bytes() + self.x.heap_bytes() + self.xy.heap_bytes()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
@@ -217,14 +217,14 @@ impl Sums<2> for Pair {
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = Reader::new(bytes);
-        let grown = self.read(&mut from)?;
-        from.end()?;
-        Ok(grown)
+        let mut from = ExactStateReader::new(bytes);
+        let allocated = self.read(&mut from)?;
+        from.expect_end()?;
+        Ok(allocated)
     }
 }
 
-impl Sums<2> for Fit {
+impl ExactAggregate<2> for RegressionState {
     #[inline(always)]
     fn add(&mut self, [y, x]: [f64; 2]) -> usize {
         self.pair.add([y, x]) + self.yy.add(y, y) + self.xx.add(x, x)
@@ -235,7 +235,7 @@ impl Sums<2> for Fit {
         self.pair.retract([y, x]) + self.yy.retract(y, y) + self.xx.retract(x, x)
     }
 
-    fn add_columns(&mut self, level: Level, [y, x]: [&[f64]; 2]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
         self.pair.add_columns(level, [y, x]) + add_products(level, y, y, &mut self.yy) + add_products(level, x, x, &mut self.xx)
     }
 
@@ -247,8 +247,8 @@ impl Sums<2> for Fit {
         self.pair.n
     }
 
-    fn heap(&self) -> usize {
-        self.pair.heap() + self.yy.heap() + self.xx.heap()
+    fn heap_bytes(&self) -> usize {
+        self.pair.heap_bytes() + self.yy.heap_bytes() + self.xx.heap_bytes()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
@@ -258,14 +258,14 @@ impl Sums<2> for Fit {
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = Reader::new(bytes);
-        let grown = self.pair.read(&mut from)? + self.yy.read(&mut from)? + self.xx.read(&mut from)?;
-        from.end()?;
-        Ok(grown)
+        let mut from = ExactStateReader::new(bytes);
+        let allocated = self.pair.read(&mut from)? + self.yy.read(&mut from)? + self.xx.read(&mut from)?;
+        from.expect_end()?;
+        Ok(allocated)
     }
 }
 
-impl<S: Sums<1>, const COLUMN: usize> Sums<2> for Of<S, COLUMN> {
+impl<S: ExactAggregate<1>, const COLUMN: usize> ExactAggregate<2> for ProjectedState<S, COLUMN> {
     #[inline(always)]
     fn add(&mut self, row: [f64; 2]) -> usize {
         self.0.add([row[COLUMN]])
@@ -276,7 +276,7 @@ impl<S: Sums<1>, const COLUMN: usize> Sums<2> for Of<S, COLUMN> {
         self.0.retract([row[COLUMN]])
     }
 
-    fn add_columns(&mut self, level: Level, columns: [&[f64]; 2]) -> usize {
+    fn add_columns(&mut self, level: SimdLevel, columns: [&[f64]; 2]) -> usize {
         self.0.add_columns(level, [columns[COLUMN]])
     }
 
@@ -288,8 +288,8 @@ impl<S: Sums<1>, const COLUMN: usize> Sums<2> for Of<S, COLUMN> {
         self.0.count()
     }
 
-    fn heap(&self) -> usize {
-        self.0.heap()
+    fn heap_bytes(&self) -> usize {
+        self.0.heap_bytes()
     }
 
     fn write(&self, to: &mut Vec<u8>) {
@@ -301,7 +301,7 @@ impl<S: Sums<1>, const COLUMN: usize> Sums<2> for Of<S, COLUMN> {
     }
 }
 
-impl Total {
+impl SumState {
     /// Returns the sum, or `None` if there are no rows.
     pub fn sum(&self) -> Option<f64> {
         (self.n > 0).then(|| self.x.value())
@@ -309,69 +309,73 @@ impl Total {
 
     /// Returns the mean, or `None` if there are no rows.
     pub fn mean(&self) -> Option<f64> {
-        (self.n > 0).then(|| self.x.over(self.n))
+        (self.n > 0).then(|| self.x.divided_by(self.n))
     }
 }
 
-impl Spread {
+impl VarianceState {
     /// Returns the sample variance if `sample` is set, and the population variance otherwise. Returns `None` if there
     /// are too few rows.
     pub fn variance(&self, sample: bool) -> Option<f64> {
-        self.over(sample).map(|v| v.map_or(f64::NAN, Leading::nearest))
+        self.unrounded_variance(sample).map(|v| v.map_or(f64::NAN, TruncatedFloat::round_to_f64))
     }
 
     /// Returns the standard deviation, the square root of [`Self::variance`].
-    pub fn deviation(&self, sample: bool) -> Option<f64> {
-        self.over(sample).map(|v| v.map_or(f64::NAN, Leading::root))
+    pub fn std_dev(&self, sample: bool) -> Option<f64> {
+        self.unrounded_variance(sample).map(|v| v.map_or(f64::NAN, TruncatedFloat::sqrt))
     }
 
     /// Returns S_xx, the sum of squared deviations from the mean, or `None` if there are no rows.
     pub fn squares(&self) -> Option<f64> {
-        let squares = || self.centred().map_or(f64::NAN, |c| c.over(&Number::count(self.n)).nearest());
+        let squares = || self.centered().map_or(f64::NAN, |c| c.divided_by(&BigFloat::from_u64(self.n)).round_to_f64());
         (self.n > 0).then(squares)
     }
 
     /// Returns the variance before rounding. The outer `None` means too few rows, and the inner one a non-finite term.
-    fn over(&self, sample: bool) -> Option<Option<Leading>> {
+    fn unrounded_variance(&self, sample: bool) -> Option<Option<TruncatedFloat>> {
         let divisor = divisor(self.n, sample)?;
-        Some(self.centred().map(|c| c.over(&divisor)))
+        Some(self.centered().map(|c| c.divided_by(&divisor)))
     }
 
-    fn centred(&self) -> Option<Number> {
-        centred(self.n, &self.xx, &self.x, &self.x)
+    fn centered(&self) -> Option<BigFloat> {
+        centered_products(self.n, &self.xx, &self.x, &self.x)
     }
 }
 
-impl Pair {
+impl CovarianceState {
     /// Returns the sample covariance if `sample` is set, and the population covariance otherwise. Returns `None` if
     /// there are too few rows.
     pub fn covariance(&self, sample: bool) -> Option<f64> {
         let divisor = divisor(self.n, sample)?;
-        Some(self.centred().map_or(f64::NAN, |c| c.over(&divisor).nearest()))
+        Some(self.centered().map_or(f64::NAN, |c| c.divided_by(&divisor).round_to_f64()))
     }
 
     /// Returns S_xy, the sum of products of deviations from the means, or `None` if there are no rows.
     pub fn products(&self) -> Option<f64> {
-        let products = || self.centred().map_or(f64::NAN, |c| c.over(&Number::count(self.n)).nearest());
+        let products = || self.centered().map_or(f64::NAN, |c| c.divided_by(&BigFloat::from_u64(self.n)).round_to_f64());
         (self.n > 0).then(products)
     }
 
-    fn centred(&self) -> Option<Number> {
-        centred(self.n, &self.xy, &self.x, &self.y)
+    fn centered(&self) -> Option<BigFloat> {
+        centered_products(self.n, &self.xy, &self.x, &self.y)
     }
 }
 
 /// n · S_xx, n · S_yy and n · S_xy.
 struct Deviations {
-    xx: Option<Number>,
-    yy: Option<Number>,
-    xy: Option<Number>,
+    xx: Option<BigFloat>,
+    yy: Option<BigFloat>,
+    xy: Option<BigFloat>,
 }
 
-impl Fit {
+impl RegressionState {
     fn deviations(&self) -> Deviations {
-        let Pair { n, x, y, .. } = &self.pair;
-        Deviations { xx: centred(*n, &self.xx, x, x), yy: centred(*n, &self.yy, y, y), xy: self.pair.centred() }
+        let CovarianceState { n, x, y, .. } = &self.pair;
+        Deviations {
+            xx: centered_products(*n, &self.xx, x, x),
+            yy: centered_products(*n, &self.yy, y, y),
+            xy: self.pair.centered(),
+        }
     }
 
     /// Returns Pearson's correlation, which is always in [−1, 1].
@@ -379,7 +383,7 @@ impl Fit {
     /// Returns `None` if there are fewer than two rows or x or y is constant. As in DataFusion, the result is NaN if
     /// both x and y contain NaN, and `None` if only one of them does.
     pub fn correlation(&self) -> Option<f64> {
-        let nan = |sum: &Exact<2>| sum.special().is_some_and(f64::is_nan);
+        let nan = |sum: &ExactAccumulator<2>| sum.non_finite_value().is_some_and(f64::is_nan);
         match (nan(&self.pair.x), nan(&self.pair.y)) {
             (true, true) => return Some(f64::NAN),
             (false, false) if self.pair.n > 1 => {}
@@ -389,59 +393,59 @@ impl Fit {
         if xx.is_zero() || yy.is_zero() {
             return None;
         }
-        let size = xy.times(&xy).over(&xx.times(&yy)).root();
-        Some(if xy.negative() { -size } else { size })
+        let magnitude = xy.times(&xy).divided_by(&xx.times(&yy)).sqrt();
+        Some(if xy.negative() { -magnitude } else { magnitude })
     }
 
     /// Returns the slope of the least-squares line, or `None` if there are fewer than two rows or x is constant.
     pub fn slope(&self) -> Option<f64> {
-        self.line(|d| Some(d.xy.as_ref()?.over(d.xx.as_ref()?)))
+        self.line_statistic(|d| Some(d.xy.as_ref()?.divided_by(d.xx.as_ref()?)))
     }
 
     /// Returns the intercept of the least-squares line, or `None` in the same cases as the slope.
     pub fn intercept(&self) -> Option<f64> {
-        let Pair { n, x, y, .. } = &self.pair;
+        let CovarianceState { n, x, y, .. } = &self.pair;
         // (Σy − slope · Σx) / n
-        self.line(|d| {
+        self.line_statistic(|d| {
             let (xx, xy) = (d.xx.as_ref()?, d.xy.as_ref()?);
-            let above = finite(y)?.times(xx).minus(&finite(x)?.times(xy));
-            Some(above.over(&Number::count(*n).times(xx)))
+            let numerator = finite_sum(y)?.times(xx).minus(&finite_sum(x)?.times(xy));
+            Some(numerator.divided_by(&BigFloat::from_u64(*n).times(xx)))
         })
     }
 
     /// Returns the coefficient of determination R², or `None` if the slope is undefined or y is constant.
-    pub fn determination(&self) -> Option<f64> {
-        let constant = centred(self.pair.n, &self.yy, &self.pair.y, &self.pair.y).is_some_and(|yy| yy.is_zero());
+    pub fn r_squared(&self) -> Option<f64> {
+        let constant = centered_products(self.pair.n, &self.yy, &self.pair.y, &self.pair.y).is_some_and(|yy| yy.is_zero());
         if constant {
             return None;
         }
-        self.line(|d| {
+        self.line_statistic(|d| {
             let (xx, yy, xy) = (d.xx.as_ref()?, d.yy.as_ref()?, d.xy.as_ref()?);
-            Some(xy.times(xy).over(&xx.times(yy)))
+            Some(xy.times(xy).divided_by(&xx.times(yy)))
         })
     }
 
     /// Evaluates a statistic of the regression line. Returns `None` if the line is undefined, and NaN if `value` finds
     /// a non-finite term.
-    fn line(&self, value: impl Fn(&Deviations) -> Option<Leading>) -> Option<f64> {
+    fn line_statistic(&self, value: impl Fn(&Deviations) -> Option<TruncatedFloat>) -> Option<f64> {
         let deviations = self.deviations();
-        let vertical = deviations.xx.as_ref().is_some_and(Number::is_zero);
-        (self.pair.n > 1 && !vertical).then(|| value(&deviations).map_or(f64::NAN, Leading::nearest))
+        let vertical = deviations.xx.as_ref().is_some_and(BigFloat::is_zero);
+        (self.pair.n > 1 && !vertical).then(|| value(&deviations).map_or(f64::NAN, TruncatedFloat::round_to_f64))
     }
 }
 
 /// Returns the exact sum, or `None` if a term is not finite.
-fn finite(sum: &Exact<2>) -> Option<Number> {
-    sum.special().is_none().then(|| sum.number())
+fn finite_sum(sum: &ExactAccumulator<2>) -> Option<BigFloat> {
+    sum.non_finite_value().is_none().then(|| sum.to_big_float())
 }
 
 /// Returns n · Σxy − Σx · Σy, or `None` if a term is not finite.
-fn centred(n: u64, xy: &Exact<4>, x: &Exact<2>, y: &Exact<2>) -> Option<Number> {
-    Some(xy.number().times(&Number::count(n)).minus(&finite(x)?.times(&finite(y)?)))
+fn centered_products(n: u64, xy: &ExactAccumulator<4>, x: &ExactAccumulator<2>, y: &ExactAccumulator<2>) -> Option<BigFloat> {
+    Some(xy.to_big_float().times(&BigFloat::from_u64(n)).minus(&finite_sum(x)?.times(&finite_sum(y)?)))
 }
 
 /// Returns n · (n − 1) for a sample and n² for a population, or `None` if that is zero.
-fn divisor(n: u64, sample: bool) -> Option<Number> {
-    let divisor = Number::count(n).times(&Number::count(n.saturating_sub(u64::from(sample))));
+fn divisor(n: u64, sample: bool) -> Option<BigFloat> {
+    let divisor = BigFloat::from_u64(n).times(&BigFloat::from_u64(n.saturating_sub(u64::from(sample))));
     (!divisor.is_zero()).then_some(divisor)
 }

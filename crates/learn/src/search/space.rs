@@ -10,16 +10,16 @@ use crate::math::{exp, ln};
 /// The values that a hyperparameter can take.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Domain {
+pub enum SearchDomain {
     /// A non-empty list of values.
     Choices(Vec<Value>),
     /// A numeric interval.
-    Range(Interval),
+    Range(SearchInterval),
 }
 
 /// Numbers from `low` to `high`, both included.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Interval {
+pub struct SearchInterval {
     /// The lower bound, which must be positive on a logarithmic scale.
     pub low: f64,
     /// The upper bound, which must be greater than `low`.
@@ -30,22 +30,22 @@ pub struct Interval {
     pub whole: bool,
 }
 
-impl Interval {
+impl SearchInterval {
     fn scaled(&self, x: f64) -> f64 {
         if self.log { ln(x) } else { x }
     }
 
     /// Returns the bounds on the sampling scale. Integer ranges are widened by 0.5, so that their end values are as
     /// likely as their neighbors.
-    fn ends(&self) -> (f64, f64) {
+    fn sampling_bounds(&self) -> (f64, f64) {
         let half = if self.whole { 0.5 } else { 0.0 };
         (self.scaled(self.low - half), self.scaled(self.high + half))
     }
 
     /// Interpolates between two bounds on the sampling scale. The result is rounded to four significant digits, so that
     /// it can be copied from the leaderboard.
-    fn between(&self, (from, to): (f64, f64), share: f64) -> Value {
-        let x = from + (to - from) * share;
+    fn interpolate(&self, (from, to): (f64, f64), fraction: f64) -> Value {
+        let x = from + (to - from) * fraction;
         let x = if self.log { exp(x) } else { x };
         if self.whole {
             return Value::from(x.round().clamp(self.low, self.high) as i64);
@@ -56,21 +56,21 @@ impl Interval {
     }
 
     /// Maps a number in [0, 1] to a value in the interval.
-    pub fn at(&self, share: f64) -> Value {
-        self.between(self.ends(), share)
+    pub fn value_at(&self, fraction: f64) -> Value {
+        self.interpolate(self.sampling_bounds(), fraction)
     }
 
     /// Maps a value to its position in [0, 1]. It is the inverse of `value_at`.
-    pub(super) fn share(&self, x: f64) -> f64 {
-        let (from, to) = self.ends();
+    pub(super) fn fraction_of(&self, x: f64) -> f64 {
+        let (from, to) = self.sampling_bounds();
         (self.scaled(x) - from) / (to - from)
     }
 
     /// Returns `count` evenly spaced values that include both bounds; `count` must be at least 2. Duplicates from
     /// rounding are removed.
-    pub fn steps(&self, count: usize) -> Vec<Value> {
+    pub fn evenly_spaced(&self, count: usize) -> Vec<Value> {
         let ends = (self.scaled(self.low), self.scaled(self.high));
-        let mut values: Vec<Value> = (0..count).map(|step| self.between(ends, step as f64 / (count - 1) as f64)).collect();
+        let mut values: Vec<Value> = (0..count).map(|step| self.interpolate(ends, step as f64 / (count - 1) as f64)).collect();
         values.dedup();
         values
     }
@@ -79,19 +79,19 @@ impl Interval {
 /// A hyperparameter that is searched.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Axis {
+pub struct SearchDimension {
     /// Its path in a job file: `train.l2`.
     pub path: String,
     /// The indices of the learners that it applies to.
     pub learners: Vec<usize>,
     /// Its values.
-    pub domain: Domain,
+    pub domain: SearchDomain,
 }
 
 /// One point of a search space.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Candidate {
+pub struct SearchCandidate {
     /// The index of the learner.
     pub learner: usize,
     /// Values by their paths.
@@ -100,74 +100,77 @@ pub struct Candidate {
 
 /// A search space: the competing learners and their hyperparameters.
 #[derive(Debug, Clone, Copy)]
-pub struct Space<'a> {
+pub struct SearchSpace<'a> {
     /// The number of learners; at least one.
     pub learners: usize,
     /// The hyperparameters.
-    pub axes: &'a [Axis],
+    pub axes: &'a [SearchDimension],
 }
 
-impl<'a> Space<'a> {
-    pub(super) fn axes_of(self, learner: usize) -> impl Iterator<Item = &'a Axis> {
+impl<'a> SearchSpace<'a> {
+    pub(super) fn axes_of(self, learner: usize) -> impl Iterator<Item = &'a SearchDimension> {
         self.axes.iter().filter(move |axis| axis.learners.contains(&learner))
     }
 
     /// Returns the number of points, or `None` if a hyperparameter is an interval.
     pub fn size(self) -> Option<usize> {
-        let values = |axis: &Axis| if let Domain::Choices(values) = &axis.domain { Some(values.len()) } else { None };
-        let of = |learner| self.axes_of(learner).try_fold(1_usize, |size, axis| Some(size.saturating_mul(values(axis)?)));
-        (0..self.learners).try_fold(0_usize, |size, learner| Some(size.saturating_add(of(learner)?)))
+        let values =
+            |axis: &SearchDimension| if let SearchDomain::Choices(values) = &axis.domain { Some(values.len()) } else { None };
+        let learner_size =
+            |learner| self.axes_of(learner).try_fold(1_usize, |size, axis| Some(size.saturating_mul(values(axis)?)));
+        (0..self.learners).try_fold(0_usize, |size, learner| Some(size.saturating_add(learner_size(learner)?)))
     }
 
     /// Returns the first `limit` points of the grid, ordered by learner, with the last hyperparameter varying fastest.
     /// An interval contributes its two bounds.
-    pub fn grid(self, most: usize) -> Vec<Candidate> {
-        let of = |learner: usize| {
-            self.axes_of(learner).fold(vec![Candidate { learner, ..Candidate::default() }], |before, axis| {
-                let values = axis.domain.corners();
-                before.iter().flat_map(|one| values.iter().map(|value| one.with(axis, value.clone()))).take(most).collect()
+    pub fn grid(self, limit: usize) -> Vec<SearchCandidate> {
+        let learner_grid = |learner: usize| {
+            self.axes_of(learner).fold(vec![SearchCandidate { learner, ..SearchCandidate::default() }], |before, axis| {
+                let values = axis.domain.boundary_values();
+                before.iter().flat_map(|one| values.iter().map(|value| one.with_value(axis, value.clone()))).take(limit).collect()
             })
         };
-        (0..self.learners).flat_map(of).take(most).collect()
+        (0..self.learners).flat_map(learner_grid).take(limit).collect()
     }
 
     /// Returns candidates for validating one value: the value alone, then paired with each boundary value of every
     /// other hyperparameter. Some values are valid only in combination.
-    pub fn beside(self, learner: usize, axis: &Axis, value: &Value) -> Vec<Candidate> {
-        let alone = Candidate { learner, ..Candidate::default() }.with(axis, value.clone());
+    pub fn validation_candidates(self, learner: usize, axis: &SearchDimension, value: &Value) -> Vec<SearchCandidate> {
+        let alone = SearchCandidate { learner, ..SearchCandidate::default() }.with_value(axis, value.clone());
         let others = self.axes_of(learner).filter(|other| other.path != axis.path);
-        let pairs = others.flat_map(|other| other.domain.corners().into_iter().map(|value| alone.with(other, value)));
+        let pairs =
+            others.flat_map(|other| other.domain.boundary_values().into_iter().map(|value| alone.with_value(other, value)));
         std::iter::once(alone.clone()).chain(pairs).collect()
     }
 
     /// Samples a candidate for a learner, using uniform random numbers in [0, 1).
-    pub(super) fn draw(self, learner: usize, mut uniform: impl FnMut() -> f64) -> Candidate {
-        let settings = self.axes_of(learner).map(|axis| (axis.path.clone(), axis.domain.at(uniform()))).collect();
-        Candidate { learner, settings }
+    pub(super) fn sample(self, learner: usize, mut uniform: impl FnMut() -> f64) -> SearchCandidate {
+        let settings = self.axes_of(learner).map(|axis| (axis.path.clone(), axis.domain.value_at(uniform()))).collect();
+        SearchCandidate { learner, settings }
     }
 }
 
-impl Domain {
+impl SearchDomain {
     /// Returns all choices, or both bounds of an interval.
-    pub fn corners(&self) -> Vec<Value> {
+    pub fn boundary_values(&self) -> Vec<Value> {
         match self {
             Self::Choices(values) => values.clone(),
-            Self::Range(interval) => interval.steps(2),
+            Self::Range(interval) => interval.evenly_spaced(2),
         }
     }
 
-    pub(super) fn at(&self, share: f64) -> Value {
+    pub(super) fn value_at(&self, fraction: f64) -> Value {
         match self {
-            Self::Choices(values) => values.get((share * values.len() as f64) as usize).cloned().unwrap_or_default(),
-            Self::Range(interval) => interval.at(share),
+            Self::Choices(values) => values.get((fraction * values.len() as f64) as usize).cloned().unwrap_or_default(),
+            Self::Range(interval) => interval.value_at(fraction),
         }
     }
 }
 
-impl Candidate {
+impl SearchCandidate {
     /// Returns a copy with one hyperparameter set to `value`.
     #[must_use]
-    pub fn with(&self, axis: &Axis, value: Value) -> Self {
+    pub fn with_value(&self, axis: &SearchDimension, value: Value) -> Self {
         let mut out = self.clone();
         out.settings.insert(axis.path.clone(), value);
         out

@@ -9,15 +9,15 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 
 use super::vocabulary::VocabularyValue;
-use super::{Once, PerColumn, Runs, SinglePass, merge_runs, names, params, runs_of_sorted};
-use crate::algorithm::{LearnError, Merge};
-use crate::hash::Parts;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard, Segment};
+use super::{PerColumn, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, parse_params, runs_from_sorted};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::hash::FoldAssignment;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
 /// The weighted mean and sum of squared deviations of a set of values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Tally {
+pub struct WeightedMoments {
     /// The sum of the weights.
     pub weight: f64,
     /// The weighted mean, or 0 if the weight is 0.
@@ -26,30 +26,30 @@ pub struct Tally {
     pub deviation: f64,
 }
 
-impl Tally {
-    fn take(&mut self, target: f64, weight: f64) {
+impl WeightedMoments {
+    fn add_value(&mut self, target: f64, weight: f64) {
         if weight > 0.0 {
-            *self += Tally { weight, mean: target, deviation: 0.0 };
+            *self += WeightedMoments { weight, mean: target, deviation: 0.0 };
         }
     }
 }
 
-impl AddAssign for Tally {
+impl AddAssign for WeightedMoments {
     /// Merges with the formula of Chan, Golub and LeVeque (1979).
     fn add_assign(&mut self, other: Self) {
         if self.weight == 0.0 {
             *self = other;
         } else if other.weight > 0.0 {
             let weight = self.weight + other.weight;
-            let (apart, share) = (other.mean - self.mean, other.weight / weight);
-            self.deviation += other.deviation + apart * apart * self.weight * share;
-            self.mean += apart * share;
+            let (delta, other_fraction) = (other.mean - self.mean, other.weight / weight);
+            self.deviation += other.deviation + delta * delta * self.weight * other_fraction;
+            self.mean += delta * other_fraction;
             self.weight = weight;
         }
     }
 }
 
-impl std::iter::Sum for Tally {
+impl std::iter::Sum for WeightedMoments {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |mut sum, one| {
             sum += one;
@@ -61,9 +61,9 @@ impl std::iter::Sum for Tally {
 /// The target moments of each fold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ByFold(pub Vec<Tally>);
+pub struct MomentsByFold(pub Vec<WeightedMoments>);
 
-impl AddAssign for ByFold {
+impl AddAssign for MomentsByFold {
     fn add_assign(&mut self, other: Self) {
         self.0.iter_mut().zip(other.0).for_each(|(sum, one)| *sum += one);
     }
@@ -82,26 +82,26 @@ pub struct ColumnTargets {
     /// Column name.
     pub name: String,
     /// The moments of all training rows.
-    pub all: ByFold,
+    pub all: MomentsByFold,
     /// The moments of the rows in which the column is null.
-    pub missing: ByFold,
+    pub missing: MomentsByFold,
     /// The moments of each category, in byte order.
-    pub values: Vec<(VocabularyValue, ByFold)>,
+    pub values: Vec<(VocabularyValue, MomentsByFold)>,
 }
 
 /// The partial result of one column. Once the limit is exceeded, the values are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
-struct Part {
+struct ColumnPartial {
     limit: u64,
     /// True if the column has more than `limit` distinct values.
     over: bool,
-    all: ByFold,
-    missing: ByFold,
-    values: Runs<Vec<u8>, ByFold>,
+    all: MomentsByFold,
+    missing: MomentsByFold,
+    values: SortedRuns<Vec<u8>, MomentsByFold>,
 }
 
-impl Part {
-    fn keep_limit(&mut self) {
+impl ColumnPartial {
+    fn enforce_limit(&mut self) {
         self.over |= self.values.len() as u64 > self.limit;
         if self.over {
             self.values = Vec::new();
@@ -109,13 +109,13 @@ impl Part {
     }
 }
 
-impl Merge for Part {
+impl MergeablePartial for ColumnPartial {
     fn merge(&mut self, right: Self) {
         self.all += right.all;
         self.missing += right.missing;
         self.over |= right.over;
         merge_runs(&mut self.values, right.values);
-        self.keep_limit();
+        self.enforce_limit();
     }
 }
 
@@ -142,11 +142,11 @@ struct CategoryTargets {
 /// The partial result of a shard. `NoTarget` means that it has no target or no row ids.
 #[derive(Serialize, Deserialize)]
 enum Partial {
-    Columns(PerColumn<Part>),
+    Columns(PerColumn<ColumnPartial>),
     NoTarget,
 }
 
-impl Merge for Partial {
+impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
             (Partial::Columns(left), Partial::Columns(right)) => left.merge(right),
@@ -157,37 +157,38 @@ impl Merge for Partial {
 
 impl CategoryTargets {
     /// Returns the fold, target and weight of each training row.
-    fn rows(&self, shard: &EncodedShard) -> Option<Vec<(usize, f64, f64)>> {
+    fn training_rows(&self, shard: &EncodedShard) -> Option<Vec<(usize, f64, f64)>> {
         let (target, ids) = (shard.target.as_ref()?, shard.row_ids.as_ref()?);
-        let folds = Parts::new(self.params.seed, &self.params.purpose, self.params.folds, &self.params.cuts);
+        let folds = FoldAssignment::new(self.params.seed, &self.params.purpose, self.params.folds, &self.params.cuts);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |weight| weight[row]);
-        Some(shard.range(Segment::Train).map(|row| (folds.of(ids[row]) as usize, target[row], weight(row))).collect())
+        Some(shard.range(DataSplit::Train).map(|row| (folds.fold_of(ids[row]) as usize, target[row], weight(row))).collect())
     }
 
-    fn part(&self, rows: &[(usize, f64, f64)], codes: &[u32], values: &[Box<[u8]>]) -> Part {
+    fn summarize_column(&self, rows: &[(usize, f64, f64)], codes: &[u32], values: &[Box<[u8]>]) -> ColumnPartial {
         let folds = self.params.folds as usize;
-        let none = || vec![Tally::default(); folds];
-        let (mut all, mut missing, mut of) = (none(), none(), vec![Tally::default(); folds * values.len()]);
+        let empty_folds = || vec![WeightedMoments::default(); folds];
+        let (mut all, mut missing, mut by_category) =
+            (empty_folds(), empty_folds(), vec![WeightedMoments::default(); folds * values.len()]);
         let mut seen = vec![false; values.len()];
         for ((fold, target, weight), code) in rows.iter().zip(codes) {
-            all[*fold].take(*target, *weight);
+            all[*fold].add_value(*target, *weight);
             let code = *code as usize;
             match seen.get_mut(code) {
                 Some(seen) => {
                     *seen = true;
-                    of[code * folds + fold].take(*target, *weight);
+                    by_category[code * folds + fold].add_value(*target, *weight);
                 }
-                None => missing[*fold].take(*target, *weight),
+                None => missing[*fold].add_value(*target, *weight),
             }
         }
-        let tallies = values.iter().zip(of.chunks_exact(folds)).zip(seen).filter(|(_, seen)| *seen);
-        let mut tallies: Vec<(&[u8], ByFold)> =
-            tallies.map(|((value, tallies), _)| (value.as_ref(), ByFold(tallies.to_vec()))).collect();
+        let tallies = values.iter().zip(by_category.chunks_exact(folds)).zip(seen).filter(|(_, seen)| *seen);
+        let mut tallies: Vec<(&[u8], MomentsByFold)> =
+            tallies.map(|((value, tallies), _)| (value.as_ref(), MomentsByFold(tallies.to_vec()))).collect();
         tallies.sort_by_key(|(value, _)| *value);
-        let values = runs_of_sorted(tallies).into_iter().map(|(value, tallies)| (value.to_vec(), tallies)).collect();
-        let (all, missing) = (ByFold(all), ByFold(missing));
-        let mut part = Part { limit: self.params.limit, over: false, all, missing, values };
-        part.keep_limit();
+        let values = runs_from_sorted(tallies).into_iter().map(|(value, tallies)| (value.to_vec(), tallies)).collect();
+        let (all, missing) = (MomentsByFold(all), MomentsByFold(missing));
+        let mut part = ColumnPartial { limit: self.params.limit, over: false, all, missing, values };
+        part.enforce_limit();
         part
     }
 }
@@ -197,13 +198,13 @@ impl SinglePass for CategoryTargets {
     type Output = CategoryTargetsOutput;
 
     fn leaf(&self, shard: &EncodedShard) -> Option<Partial> {
-        let range = shard.range(Segment::Train);
+        let range = shard.range(DataSplit::Train);
         if range.is_empty() {
             return None;
         }
-        let Some(rows) = self.rows(shard) else { return Some(Partial::NoTarget) };
-        let part = |column: &Column| match column {
-            Column::Bytes { codes, values } => Some(self.part(&rows, &codes[range.clone()], values)),
+        let Some(rows) = self.training_rows(shard) else { return Some(Partial::NoTarget) };
+        let part = |column: &EncodedColumn| match column {
+            EncodedColumn::Bytes { codes, values } => Some(self.summarize_column(&rows, &codes[range.clone()], values)),
             _ => None,
         };
         Some(Partial::Columns(shard.columns.iter().map(part).collect()))
@@ -215,7 +216,7 @@ impl SinglePass for CategoryTargets {
             Some(Partial::Columns(parts)) => parts,
             Some(Partial::NoTarget) => return Err(LearnError::Data("the rows have no target or no row ids".into())),
         };
-        let column = |(name, part): (&String, Part)| {
+        let column = |(name, part): (&String, ColumnPartial)| {
             if part.over {
                 let limit = self.params.limit;
                 let advice = "hash it, drop it, or group rare values in SQL";
@@ -233,12 +234,12 @@ impl SinglePass for CategoryTargets {
 ///
 /// The parameters are `limit` (the maximum number of distinct values), and `folds`, `purpose`, `seed` and `cuts`, which
 /// define the folds.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let params: Params = params(spec)?;
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let params: Params = parse_params(spec)?;
     if params.folds == 0 || (!params.cuts.is_empty() && params.cuts.len() + 1 != params.folds as usize) {
         return Err(LearnError::param("folds", "must be at least 1, and one more than the number of `cuts` if those are given"));
     }
-    Ok(Box::new(Erased(Once(CategoryTargets { params, names: names(spec) }))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(CategoryTargets { params, names: column_names(spec) }))))
 }
 
 #[cfg(test)]
@@ -246,18 +247,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tallies_are_those_of_all_rows_however_they_are_put_together() {
+    fn merged_moments_equal_the_moments_of_all_rows() {
         let rows = [(1e6 + 1.0, 1.0), (1e6 + 4.0, 2.0), (1e6, 0.0), (1e6 - 2.0, 0.5), (1e6 + 4.0, 1.5)];
-        let of = |rows: &[(f64, f64)]| {
-            let mut tally = Tally::default();
-            rows.iter().for_each(|(target, weight)| tally.take(*target, *weight));
+        let moments_of = |rows: &[(f64, f64)]| {
+            let mut tally = WeightedMoments::default();
+            rows.iter().for_each(|(target, weight)| tally.add_value(*target, *weight));
             tally
         };
         let weight: f64 = rows.iter().map(|(_, w)| w).sum();
         let mean = rows.iter().map(|(y, w)| (y - 1e6) * w).sum::<f64>() / weight;
         let deviation: f64 = rows.iter().map(|(y, w)| w * (y - 1e6 - mean) * (y - 1e6 - mean)).sum();
         for cut in 0..=rows.len() {
-            let sum: Tally = [of(&rows[..cut]), of(&rows[cut..])].into_iter().sum();
+            let sum: WeightedMoments = [moments_of(&rows[..cut]), moments_of(&rows[cut..])].into_iter().sum();
             assert_eq!(sum.weight, weight);
             assert!((sum.mean - 1e6 - mean).abs() < 1e-9 && (sum.deviation - deviation).abs() < 1e-9, "{sum:?}");
         }

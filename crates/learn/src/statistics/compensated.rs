@@ -5,18 +5,18 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::Merge;
+use crate::algorithm::MergeablePartial;
 
 /// A floating-point sum together with its accumulated rounding error. Terms must be finite.
 ///
 /// Source: Neumaier (1974), "Rundungsfehleranalyse einiger Verfahren zur Summation endlicher Summen".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Compensated {
+pub struct CompensatedSum {
     sum: f64,
     lost: f64,
 }
 
-impl Compensated {
+impl CompensatedSum {
     /// Adds a term.
     pub fn add(&mut self, term: f64) {
         let total = self.sum + term;
@@ -31,21 +31,21 @@ impl Compensated {
     }
 
     /// Sums the terms in the given order.
-    pub fn of(terms: impl IntoIterator<Item = f64>) -> Self {
+    pub fn from_terms(terms: impl IntoIterator<Item = f64>) -> Self {
         let mut sum = Self::default();
         terms.into_iter().for_each(|t| sum.add(t));
         sum
     }
 }
 
-impl Merge for Compensated {
+impl MergeablePartial for CompensatedSum {
     fn merge(&mut self, right: Self) {
         self.add(right.sum);
         self.lost += right.lost;
     }
 }
 
-impl AddAssign for Compensated {
+impl AddAssign for CompensatedSum {
     fn add_assign(&mut self, right: Self) {
         self.merge(right);
     }
@@ -56,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost() {
-        assert_eq!(Compensated::of([1.0, 1e100, 1.0, -1e100]).value(), 2.0);
-        let mut halves = Compensated::of([1.0, 1e100]);
-        halves.merge(Compensated::of([1.0, -1e100]));
+    fn small_terms_survive_cancellation() {
+        assert_eq!(CompensatedSum::from_terms([1.0, 1e100, 1.0, -1e100]).value(), 2.0);
+        let mut halves = CompensatedSum::from_terms([1.0, 1e100]);
+        halves.merge(CompensatedSum::from_terms([1.0, -1e100]));
         assert_eq!(halves.value(), 2.0);
     }
 }

@@ -8,10 +8,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Once, PerColumn, PerSegment, SinglePass, names, numbers, params, per_segment};
-use crate::algorithm::{LearnError, Merge};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{EncodedShard, Segment};
+use super::{PerColumn, PerSegment, SinglePass, SinglePassAlgorithm, column_names, numeric_values, parse_params, per_segment};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedShard};
 
 /// The result of `counts`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +42,12 @@ pub struct ColumnCount {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct Part {
+struct CountsPartial {
     rows: u64,
     columns: PerColumn<u64>,
 }
 
-impl Merge for Part {
+impl MergeablePartial for CountsPartial {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
         self.columns.merge(right.columns);
@@ -58,45 +58,45 @@ impl Merge for Part {
 #[serde(deny_unknown_fields)]
 struct Params {}
 
-struct Counts {
+struct CountsPass {
     names: Vec<String>,
 }
 
-impl Counts {
-    fn named(&self, part: &Part) -> RowCounts {
+impl CountsPass {
+    fn to_row_counts(&self, part: &CountsPartial) -> RowCounts {
         let named = self.names.iter().zip(&part.columns);
         let columns = named.filter_map(|(n, c)| c.map(|count| ColumnCount { name: n.clone(), count })).collect();
         RowCounts { rows: part.rows, columns }
     }
 }
 
-impl SinglePass for Counts {
-    type Partial = PerSegment<Part>;
+impl SinglePass for CountsPass {
+    type Partial = PerSegment<CountsPartial>;
     type Output = CountsOutput;
 
     fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
         let count = |values: &[f64]| values.iter().map(|v| u64::from(*v != 0.0 && !v.is_nan())).sum();
-        per_segment(shard, |rows: Range<usize>| Part {
+        per_segment(shard, |rows: Range<usize>| CountsPartial {
             rows: rows.len() as u64,
-            columns: shard.columns.iter().map(|c| numbers(c, rows.clone()).map(|v| count(&v))).collect(),
+            columns: shard.columns.iter().map(|c| numeric_values(c, rows.clone()).map(|v| count(&v))).collect(),
         })
     }
 
     fn result(&self, total: Option<Self::Partial>) -> Result<CountsOutput, LearnError> {
         let mut output = CountsOutput::default();
-        let mut all: Option<Part> = None;
-        for (segment, part) in Segment::ALL.into_iter().zip(total.into_iter().flatten()) {
+        let mut all: Option<CountsPartial> = None;
+        for (segment, part) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
             let Some(part) = part else { continue };
-            output.segments.insert(segment.name().to_owned(), self.named(&part));
+            output.segments.insert(segment.name().to_owned(), self.to_row_counts(&part));
             all.merge(Some(part));
         }
-        output.all = all.map(|part| self.named(&part)).unwrap_or_default();
+        output.all = all.map(|part| self.to_row_counts(&part)).unwrap_or_default();
         Ok(output)
     }
 }
 
 /// Builds the `counts` pass, which accepts no parameters.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let Params {} = params(spec)?;
-    Ok(Box::new(Erased(Once(Counts { names: names(spec) }))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params {} = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(CountsPass { names: column_names(spec) }))))
 }

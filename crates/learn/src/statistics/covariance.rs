@@ -6,14 +6,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SegmentChoice, names};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::kernels::{self, Affine, Design, Level, Linear, Loss, Rows, Survey};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{EncodedShard, Schema};
+use super::{SegmentChoice, column_names};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedSchema, EncodedShard};
 
 /// The maximum number of columns. It bounds the matrix that every worker sends.
-pub const MOST_COLUMNS: usize = 1_024;
+pub const MAX_COVARIANCE_COLUMNS: usize = 1_024;
 
 /// The result of `covariance`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -32,18 +32,18 @@ pub struct CovarianceOutput {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct State {
-    survey: Option<Survey>,
+    survey: Option<DesignStatistics>,
     products: Vec<f64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Partial {
-    Survey(Survey),
+    Survey(DesignStatistics),
     Products(Vec<f64>),
     Fault(String),
 }
 
-impl Merge for Partial {
+impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             (Partial::Fault(_), _) => {}
@@ -56,36 +56,38 @@ impl Merge for Partial {
 }
 
 struct Covariance {
-    schema: Schema,
+    schema: EncodedSchema,
     names: Vec<String>,
-    level: Level,
+    level: SimdLevel,
 }
 
 impl Covariance {
     /// Returns the column statistics in the first step, when `means` is `None`, and the products of deviations in the
     /// second.
-    fn answer(&self, means: Option<&Vec<f64>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
+    fn compute_partial(&self, means: Option<&Vec<f64>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
         let rows = SegmentChoice::Train.range(shard);
-        let design = Design::new(&self.schema, shard, rows.clone())?;
+        let design = DesignMatrix::new(&self.schema, shard, rows.clone())?;
         let zeros = vec![0.0; rows.len()];
-        let rows = Rows { target: &zeros, weight: None, offset: None, class_weight: None };
-        let Some(means) = means else { return Ok(Partial::Survey(kernels::survey(self.level, 1, false, &design, rows))) };
+        let rows = RowTargets { target: &zeros, weight: None, offset: None, class_weight: None };
+        let Some(means) = means else {
+            return Ok(Partial::Survey(kernels::compute_statistics(self.level, 1, false, &design, rows)));
+        };
         let (none, ones) = (vec![0.0; design.width], vec![1.0; design.width]);
         if means.len() != design.width {
             return Err(LearnError::Data("the step input does not match the schema of the shard".into()));
         }
-        let linear = Linear { intercept: 0.0, shift: &none, weight: &none };
-        let affine = Affine { shift: means, scale: &ones };
-        let found = kernels::second_order(self.level, Loss::Squared, &design, linear, affine, rows);
+        let linear = LinearPredictor { intercept: 0.0, shift: &none, weight: &none };
+        let affine = AffineTransform { shift: means, scale: &ones };
+        let found = kernels::second_order(self.level, GlmLoss::Squared, &design, linear, affine, rows);
         Ok(Partial::Products(found.hessian))
     }
 }
 
-impl Algorithm for Covariance {
+impl DistributedAlgorithm for Covariance {
     type State = State;
-    type Message = Option<Vec<f64>>;
-    type Chapter = ();
-    type Local = ();
+    type StepInput = Option<Vec<f64>>;
+    type BroadcastVariable = ();
+    type ShardState = ();
     type Partial = Partial;
     type Output = CovarianceOutput;
 
@@ -93,27 +95,27 @@ impl Algorithm for Covariance {
         Ok(State::default())
     }
 
-    fn message(&self, state: &State) -> Option<Vec<f64>> {
+    fn step_input(&self, state: &State) -> Option<Vec<f64>> {
         state.survey.as_ref().map(|survey| survey.classes[0].mean[..self.names.len()].to_vec())
     }
 
     fn partial(&self, message: &Option<Vec<f64>>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
-        let any = !SegmentChoice::Train.range(shard).is_empty();
-        any.then(|| self.answer(message.as_ref(), shard).unwrap_or_else(|e| Partial::Fault(e.to_string())))
+        let has_rows = !SegmentChoice::Train.range(shard).is_empty();
+        has_rows.then(|| self.compute_partial(message.as_ref(), shard).unwrap_or_else(|e| Partial::Fault(e.to_string())))
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
-            None => Ok(Progress::Done),
+            None => Ok(AlgorithmProgress::Done),
             Some(Partial::Fault(fault)) => Err(LearnError::Data(fault)),
             Some(Partial::Survey(survey)) => {
-                let odd = survey.bad_values.iter().any(|bad| *bad > 0);
+                let has_invalid = survey.bad_values.iter().any(|bad| *bad > 0);
                 state.survey = Some(survey);
-                Ok(if odd { Progress::Done } else { Progress::Continue })
+                Ok(if has_invalid { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
             }
             Some(Partial::Products(products)) => {
                 state.products = products;
-                Ok(Progress::Done)
+                Ok(AlgorithmProgress::Done)
             }
         }
     }
@@ -134,10 +136,13 @@ impl Algorithm for Covariance {
 }
 
 /// Builds the `covariance` program, which has no parameters.
-pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    let names = names(spec);
-    if names.len() > MOST_COLUMNS {
-        return Err(LearnError::Data(format!("cannot compute the covariances of {} columns: the maximum is {MOST_COLUMNS}", names.len())));
+pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let names = column_names(spec);
+    if names.len() > MAX_COVARIANCE_COLUMNS {
+        return Err(LearnError::Data(format!(
+            "cannot compute the covariances of {} columns: the maximum is {MAX_COVARIANCE_COLUMNS}",
+            names.len()
+        )));
     }
-    Ok(Box::new(Erased(Covariance { schema: spec.schema.clone(), names, level })))
+    Ok(Box::new(ErasedAlgorithm(Covariance { schema: spec.schema.clone(), names, level })))
 }

@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Runs, merge_runs, params, runs_of_sorted};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use super::{SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::program::reduce_scatter::{
     ErasedReduceScatter, ExchangeOffer, ExchangePlan, ReduceScatter, ShuffleCapacity, repeat_task,
 };
-use crate::program::{Erased, Program, ProgramSpec};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::EncodedShard;
 
 /// The number of leading bits that define a range of ids.
@@ -26,7 +26,7 @@ const BYTES_PER_ID: u64 = 20;
 pub const DEFAULT_PER_PASS: u64 = 1_000_000;
 
 /// The maximum number of duplicated ids that are reported.
-const TOLD: usize = 10;
+const MAX_REPORTED_IDS: usize = 10;
 
 /// The result of `duplicates`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,20 +75,20 @@ enum Partial {
     /// A shard had rows but no ids.
     NoIds,
     Rows(u64),
-    Ids(Runs<u128, Seen>),
+    Ids(SortedRuns<u128, IsRepeated>),
 }
 
 /// True if an id occurred more than once.
 #[derive(Debug, Serialize, Deserialize)]
-struct Seen(bool);
+struct IsRepeated(bool);
 
-impl std::ops::AddAssign for Seen {
+impl std::ops::AddAssign for IsRepeated {
     fn add_assign(&mut self, _: Self) {
         self.0 = true;
     }
 }
 
-impl Merge for Partial {
+impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
             (Partial::Rows(left), Partial::Rows(right)) => *left += right,
@@ -126,7 +126,7 @@ fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
     match total {
         None => Ok(IdSummary::default()),
         Some(Partial::Ids(ids)) => {
-            let repeated = ids.iter().filter(|(_, seen)| seen.0).map(|(id, _)| *id).take(TOLD).collect();
+            let repeated = ids.iter().filter(|(_, seen)| seen.0).map(|(id, _)| *id).take(MAX_REPORTED_IDS).collect();
             Ok(IdSummary { distinct: ids.len() as u64, repeated })
         }
         Some(Partial::NoIds | Partial::Rows(_)) => Err(create_no_ids_error()),
@@ -136,28 +136,28 @@ fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
 impl Duplicates {
     /// Returns the prefixes of the next step, or `None` before the rows are counted.
     fn select_prefixes(&self, state: &State) -> Option<Range<u64>> {
-        let room = u128::from(state.capacity.rows_per_step(self.params.per_pass).max(1));
-        let width = (room << PREFIX_BITS).div_ceil(u128::from(state.rows?.max(1)));
+        let max_rows = u128::from(state.capacity.rows_per_step(self.params.per_pass).max(1));
+        let width = (max_rows << PREFIX_BITS).div_ceil(u128::from(state.rows?.max(1)));
         Some(state.next_prefix..state.next_prefix + width.min(u128::from(PREFIXES - state.next_prefix)) as u64)
     }
 
     /// Completes a step with the summaries of its ranges, in ascending order.
-    fn apply_summaries(&self, state: &mut State, summaries: impl IntoIterator<Item = IdSummary>) -> Progress {
+    fn apply_summaries(&self, state: &mut State, summaries: impl IntoIterator<Item = IdSummary>) -> AlgorithmProgress {
         for summary in summaries {
             state.found.distinct += summary.distinct;
             state.found.repeated.extend(summary.repeated);
-            state.found.repeated.truncate(TOLD);
+            state.found.repeated.truncate(MAX_REPORTED_IDS);
         }
         state.next_prefix = self.select_prefixes(state).map_or(PREFIXES, |prefixes| prefixes.end);
-        if state.next_prefix == PREFIXES { Progress::Done } else { Progress::Continue }
+        if state.next_prefix == PREFIXES { AlgorithmProgress::Done } else { AlgorithmProgress::Continue }
     }
 }
 
-impl Algorithm for Duplicates {
+impl DistributedAlgorithm for Duplicates {
     type State = State;
-    type Message = Message;
-    type Chapter = ();
-    type Local = ();
+    type StepInput = Message;
+    type BroadcastVariable = ();
+    type ShardState = ();
     type Partial = Partial;
     type Output = DuplicatesOutput;
 
@@ -165,11 +165,11 @@ impl Algorithm for Duplicates {
         Ok(State::default())
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
     }
 
-    fn message(&self, state: &State) -> Message {
+    fn step_input(&self, state: &State) -> Message {
         self.select_prefixes(state).map_or(Message::Count, Message::Collect)
     }
 
@@ -185,15 +185,15 @@ impl Algorithm for Duplicates {
                 wanted.sort_unstable();
                 Some(wanted)
                     .filter(|w| !w.is_empty())
-                    .map(|w| Partial::Ids(runs_of_sorted(w.into_iter().map(|id| (id, Seen(false))))))
+                    .map(|w| Partial::Ids(runs_from_sorted(w.into_iter().map(|id| (id, IsRepeated(false))))))
             }
         }
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
         if let Some(Partial::Rows(rows)) = total {
             state.rows = Some(rows);
-            return Ok(Progress::Continue);
+            return Ok(AlgorithmProgress::Continue);
         }
         Ok(self.apply_summaries(state, [summarize_ids(total)?]))
     }
@@ -242,13 +242,13 @@ impl ReduceScatter for Duplicates {
         summarize_ids(total)
     }
 
-    fn gather(&self, state: &mut State, results: Vec<Option<IdSummary>>) -> Result<Progress, LearnError> {
+    fn gather(&self, state: &mut State, results: Vec<Option<IdSummary>>) -> Result<AlgorithmProgress, LearnError> {
         Ok(self.apply_summaries(state, results.into_iter().flatten()))
     }
 }
 
 /// Validates the parameters and builds the `duplicates` program. `per_pass` is the number of rows in a step that the
 /// coordinator merges.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(Duplicates { params: params(spec)? })))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(Duplicates { params: parse_params(spec)? })))
 }

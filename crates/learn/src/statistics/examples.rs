@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::vocabulary::VocabularyValue;
-use super::{Once, SinglePass, names, params};
-use crate::algorithm::{LearnError, Merge};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
+use super::{SinglePass, SinglePassAlgorithm, column_names, parse_params};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
 
 /// The result of `examples`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,12 +21,12 @@ pub struct ExamplesOutput {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Rows {
+struct ExampleRows {
     most: usize,
     rows: Vec<Vec<Option<Vec<u8>>>>,
 }
 
-impl Merge for Rows {
+impl MergeablePartial for ExampleRows {
     fn merge(&mut self, right: Self) {
         self.rows.extend(right.rows);
         self.rows.truncate(self.most);
@@ -46,30 +46,30 @@ struct Params {
 }
 
 struct Examples {
-    most: usize,
+    max_rows: usize,
     flags: usize,
     ids: Vec<u128>,
     names: Vec<String>,
 }
 
 impl SinglePass for Examples {
-    type Partial = Rows;
+    type Partial = ExampleRows;
     type Output = ExamplesOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Rows> {
+    fn leaf(&self, shard: &EncodedShard) -> Option<ExampleRows> {
         let (flags, others) = shard.columns.split_at(self.flags.min(shard.columns.len()));
         let flagged = |row: usize| flags.iter().any(|flag| flag.number(row).is_some_and(|value| value != 0.0));
-        let named = |row: usize| shard.row_ids.as_ref().is_some_and(|ids| self.ids.contains(&ids[row]));
-        let text = |column: &Column, row: usize| match column {
-            Column::Bytes { codes, values } => values.get(codes[row] as usize).map(|value| value.to_vec()),
+        let has_listed_id = |row: usize| shard.row_ids.as_ref().is_some_and(|ids| self.ids.contains(&ids[row]));
+        let text = |column: &EncodedColumn, row: usize| match column {
+            EncodedColumn::Bytes { codes, values } => values.get(codes[row] as usize).map(|value| value.to_vec()),
             _ => None,
         };
-        let found = (0..shard.rows).filter(|row| flagged(*row) || named(*row)).take(self.most);
+        let found = (0..shard.rows).filter(|row| flagged(*row) || has_listed_id(*row)).take(self.max_rows);
         let rows: Vec<_> = found.map(|row| others.iter().map(|column| text(column, row)).collect()).collect();
-        (!rows.is_empty()).then_some(Rows { most: self.most, rows })
+        (!rows.is_empty()).then_some(ExampleRows { most: self.max_rows, rows })
     }
 
-    fn result(&self, total: Option<Rows>) -> Result<ExamplesOutput, LearnError> {
+    fn result(&self, total: Option<ExampleRows>) -> Result<ExamplesOutput, LearnError> {
         let value = |value: Option<Vec<u8>>| value.map(VocabularyValue);
         let rows = total.into_iter().flat_map(|total| total.rows).map(|row| row.into_iter().map(value).collect());
         Ok(ExamplesOutput { columns: self.names[self.flags.min(self.names.len())..].to_vec(), rows: rows.collect() })
@@ -78,11 +78,11 @@ impl SinglePass for Examples {
 
 /// Validates the parameters and builds the `examples` pass. The parameters are `most` (the maximum number of rows),
 /// `flags` (the number of flag columns) and `ids`.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let Params { most, flags, ids } = params(spec)?;
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params { most, flags, ids } = parse_params(spec)?;
     let id = |text: &String| {
         u128::from_str_radix(text, 16).map_err(|_| LearnError::param("ids", format!("`{text}` is not a hexadecimal number")))
     };
     let ids = ids.iter().map(id).collect::<Result<_, _>>()?;
-    Ok(Box::new(Erased(Once(Examples { most, flags, ids, names: names(spec) }))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Examples { max_rows: most, flags, ids, names: column_names(spec) }))))
 }

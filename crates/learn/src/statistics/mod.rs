@@ -10,13 +10,13 @@ pub mod covariance;
 pub mod duplicates;
 pub mod examples;
 pub mod moments;
-pub mod order;
 pub mod power;
 pub mod predictions;
 pub mod profile;
 pub mod quantiles;
 pub mod relations;
 mod runs;
+pub mod sort_key;
 pub mod strata;
 pub mod target_summary;
 pub mod vocabulary;
@@ -29,11 +29,11 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-pub(crate) use runs::{Runs, merge_runs, runs_of_sorted};
+pub(crate) use runs::{SortedRuns, merge_runs, runs_from_sorted};
 
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Wire};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, WireValue};
 use crate::program::ProgramSpec;
-use crate::shard::{Column, EncodedShard, Segment};
+use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
 /// The rows that a statistic covers, set by the parameter `segment`: one data split or all rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,31 +54,33 @@ impl SegmentChoice {
     /// Returns the range of the selected rows in a shard.
     pub fn range(self, shard: &EncodedShard) -> Range<usize> {
         match self {
-            SegmentChoice::Train => shard.range(Segment::Train),
-            SegmentChoice::Validation => shard.range(Segment::Validation),
-            SegmentChoice::Test => shard.range(Segment::Test),
+            SegmentChoice::Train => shard.range(DataSplit::Train),
+            SegmentChoice::Validation => shard.range(DataSplit::Validation),
+            SegmentChoice::Test => shard.range(DataSplit::Test),
             SegmentChoice::All => 0..shard.rows,
         }
     }
 }
 
 /// Deserializes the parameters of a program. An invalid or unknown parameter gives an error that names the program.
-pub(crate) fn params<T: DeserializeOwned>(spec: &ProgramSpec) -> Result<T, LearnError> {
+pub(crate) fn parse_params<T: DeserializeOwned>(spec: &ProgramSpec) -> Result<T, LearnError> {
     let object = if spec.params.is_null() { Value::Object(serde_json::Map::new()) } else { spec.params.clone() };
     serde_json::from_value(object).map_err(|e| LearnError::param(&spec.name, e.to_string()))
 }
 
 /// Returns the names of the schema's columns, in order.
-pub(crate) fn names(spec: &ProgramSpec) -> Vec<String> {
+pub(crate) fn column_names(spec: &ProgramSpec) -> Vec<String> {
     spec.schema.features.iter().map(|f| f.name.clone()).collect()
 }
 
 /// Returns the given rows of a numeric column as `f64`, or `None` if the column is not numeric.
-pub(crate) fn numbers(column: &Column, rows: Range<usize>) -> Option<Cow<'_, [f64]>> {
+pub(crate) fn numeric_values(column: &EncodedColumn, rows: Range<usize>) -> Option<Cow<'_, [f64]>> {
     match column {
-        Column::F64(values) => Some(Cow::Borrowed(&values[rows])),
-        Column::F32(values) => Some(Cow::Owned(values[rows].iter().map(|v| f64::from(*v)).collect())),
-        Column::Code(_) | Column::Sparse { .. } | Column::Packed { .. } | Column::Bytes { .. } => None,
+        EncodedColumn::F64(values) => Some(Cow::Borrowed(&values[rows])),
+        EncodedColumn::F32(values) => Some(Cow::Owned(values[rows].iter().map(|v| f64::from(*v)).collect())),
+        EncodedColumn::Code(_) | EncodedColumn::Sparse { .. } | EncodedColumn::Packed { .. } | EncodedColumn::Bytes { .. } => {
+            None
+        }
     }
 }
 
@@ -90,11 +92,11 @@ pub(crate) type PerColumn<T> = Vec<Option<T>>;
 
 /// Computes `leaf` for every non-empty data split of a shard. Returns `None` if the shard has no rows.
 pub(crate) fn per_segment<T>(shard: &EncodedShard, leaf: impl Fn(Range<usize>) -> T) -> Option<PerSegment<T>> {
-    let parts = Segment::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&leaf));
+    let parts = DataSplit::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&leaf));
     parts.iter().any(Option::is_some).then_some(parts)
 }
 
-impl<T: Merge> Merge for Option<T> {
+impl<T: MergeablePartial> MergeablePartial for Option<T> {
     fn merge(&mut self, right: Self) {
         match (self.as_mut(), right) {
             (Some(left), Some(right)) => left.merge(right),
@@ -104,19 +106,19 @@ impl<T: Merge> Merge for Option<T> {
     }
 }
 
-impl<T: Merge> Merge for [Option<T>; 3] {
+impl<T: MergeablePartial> MergeablePartial for [Option<T>; 3] {
     fn merge(&mut self, right: Self) {
         self.iter_mut().zip(right).for_each(|(l, r)| l.merge(r));
     }
 }
 
-impl<T: Merge> Merge for Vec<Option<T>> {
+impl<T: MergeablePartial> MergeablePartial for Vec<Option<T>> {
     fn merge(&mut self, right: Self) {
         self.iter_mut().zip(right).for_each(|(l, r)| l.merge(r));
     }
 }
 
-impl Merge for u64 {
+impl MergeablePartial for u64 {
     fn merge(&mut self, right: Self) {
         *self += right;
     }
@@ -125,7 +127,7 @@ impl Merge for u64 {
 /// A statistic that needs a single pass: each shard produces a partial result, and the merged partials give the output.
 pub(crate) trait SinglePass: Send + Sync + 'static {
     /// The mergeable partial result of one or more shards.
-    type Partial: Merge + Wire;
+    type Partial: MergeablePartial + WireValue;
     /// The final result.
     type Output: Serialize + DeserializeOwned;
     /// Returns the partial result of one shard (a leaf of the reduction tree), or `None` if it has no relevant rows.
@@ -134,14 +136,14 @@ pub(crate) trait SinglePass: Send + Sync + 'static {
     fn result(&self, total: Option<Self::Partial>) -> Result<Self::Output, LearnError>;
 }
 
-/// Adapts a [`SinglePass`] to the `Algorithm` trait.
-pub(crate) struct Once<T>(pub T);
+/// Adapts a [`SinglePass`] to the `DistributedAlgorithm` trait.
+pub(crate) struct SinglePassAlgorithm<T>(pub T);
 
-impl<T: SinglePass> Algorithm for Once<T> {
+impl<T: SinglePass> DistributedAlgorithm for SinglePassAlgorithm<T> {
     type State = Option<T::Partial>;
-    type Message = ();
-    type Chapter = ();
-    type Local = ();
+    type StepInput = ();
+    type BroadcastVariable = ();
+    type ShardState = ();
     type Partial = T::Partial;
     type Output = T::Output;
 
@@ -149,15 +151,15 @@ impl<T: SinglePass> Algorithm for Once<T> {
         Ok(None)
     }
 
-    fn message(&self, _: &Self::State) {}
+    fn step_input(&self, _: &Self::State) {}
 
     fn partial(&self, (): &(), _: &[()], shard: &EncodedShard, (): &()) -> Option<T::Partial> {
         self.0.leaf(shard)
     }
 
-    fn update(&self, state: &mut Self::State, total: Option<T::Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut Self::State, total: Option<T::Partial>) -> Result<AlgorithmProgress, LearnError> {
         *state = total;
-        Ok(Progress::Done)
+        Ok(AlgorithmProgress::Done)
     }
 
     fn finish(&self, state: Self::State) -> Result<T::Output, LearnError> {
@@ -172,22 +174,23 @@ pub mod wide_float {
 
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
-    enum Wide {
+    enum FloatOrName {
         Number(f64),
         Name(String),
     }
 
     /// Serializes a finite value as a number, and any other value as a string.
     pub fn serialize<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
-        let wide = if value.is_finite() { Wide::Number(*value) } else { Wide::Name(value.to_string().to_lowercase()) };
+        let wide =
+            if value.is_finite() { FloatOrName::Number(*value) } else { FloatOrName::Name(value.to_string().to_lowercase()) };
         wide.serialize(serializer)
     }
 
     /// Deserializes a number or one of the three strings.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
-        match Wide::deserialize(deserializer)? {
-            Wide::Number(value) => Ok(value),
-            Wide::Name(name) => match name.as_str() {
+        match FloatOrName::deserialize(deserializer)? {
+            FloatOrName::Number(value) => Ok(value),
+            FloatOrName::Name(name) => match name.as_str() {
                 "inf" => Ok(f64::INFINITY),
                 "-inf" => Ok(f64::NEG_INFINITY),
                 "nan" => Ok(f64::NAN),

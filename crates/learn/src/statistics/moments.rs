@@ -9,16 +9,16 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Once, PerColumn, PerSegment, SinglePass, names, params, per_segment};
-use crate::algorithm::{LearnError, Merge};
-use crate::kernels::level::{Kernel, Vector};
-use crate::kernels::{LANES, Level, Number, lane_sum};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard, Segment};
+use super::{PerColumn, PerSegment, SinglePass, SinglePassAlgorithm, column_names, parse_params, per_segment};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::kernels::simd::{SimdKernel, SimdVector};
+use crate::kernels::{ColumnFloat, LANES, SimdLevel, lane_sum};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
 /// Mergeable summary statistics of numbers. `mean`, `m2`, `min` and `max` cover only the finite values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Moments {
+pub struct NumericMoments {
     /// The number of finite values.
     pub finite: u64,
     /// The number of NaN values.
@@ -35,22 +35,25 @@ pub struct Moments {
     pub max: f64,
 }
 
-impl Moments {
+impl NumericMoments {
     /// Computes the moments of one shard's values.
-    pub fn of(values: &[f64]) -> Self {
-        Level::detect().run(Look(values))
+    pub fn from_values(values: &[f64]) -> Self {
+        SimdLevel::detect().run(MomentsKernel(values))
     }
 
     /// Computes the moments of a range of rows of a column. Returns `None` if the column is not numeric.
-    fn of_column(level: Level, column: &Column, rows: Range<usize>) -> Option<Self> {
+    fn from_column(level: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
         match column {
-            Column::F32(values) => Some(level.run(Look(&values[rows]))),
-            Column::F64(values) => Some(level.run(Look(&values[rows]))),
-            Column::Code(_) | Column::Sparse { .. } | Column::Packed { .. } | Column::Bytes { .. } => None,
+            EncodedColumn::F32(values) => Some(level.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::F64(values) => Some(level.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::Code(_)
+            | EncodedColumn::Sparse { .. }
+            | EncodedColumn::Packed { .. }
+            | EncodedColumn::Bytes { .. } => None,
         }
     }
 
-    fn none() -> Self {
+    fn empty() -> Self {
         Self { finite: 0, missing: 0, infinite: 0, mean: 0.0, m2: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
     }
 
@@ -60,14 +63,14 @@ impl Moments {
     }
 }
 
-struct Look<'a, T>(&'a [T]);
+struct MomentsKernel<'a, T>(&'a [T]);
 
-impl<T: Number + 'static> Kernel for Look<'_, T> {
-    type Output = Moments;
+impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
+    type Output = NumericMoments;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Moments {
-        let mut out = extremes(self.0);
+    fn run<V: SimdVector>(self) -> NumericMoments {
+        let mut out = counts_and_extremes(self.0);
         if out.finite > 0 {
             (out.mean, out.m2) = mean_and_m2(self.0, &out);
         }
@@ -77,11 +80,11 @@ impl<T: Number + 'static> Kernel for Look<'_, T> {
 
 /// Computes the counts, the minimum and the maximum. If 0.0 and −0.0 tie, the first one wins.
 #[inline(always)]
-fn extremes<T: Number>(values: &[T]) -> Moments {
+fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
     let (mut low, mut high) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
     let (mut finite, mut missing) = ([0_u64; LANES], [0_u64; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
-    let mut see = |l: usize, value: f64| {
+    let mut update_lane = |l: usize, value: f64| {
         let usable = value.is_finite();
         low[l] = if usable && value < low[l] { value } else { low[l] };
         high[l] = if usable && value > high[l] { value } else { high[l] };
@@ -90,33 +93,33 @@ fn extremes<T: Number>(values: &[T]) -> Moments {
     };
     for block in blocks {
         for (l, value) in block.iter().enumerate() {
-            see(l, value.number());
+            update_lane(l, value.as_f64());
         }
     }
     for (l, value) in tail.iter().enumerate() {
-        see(l, value.number());
+        update_lane(l, value.as_f64());
     }
-    let (mut out, mut least, mut most) = (Moments::none(), f64::INFINITY, f64::NEG_INFINITY);
+    let (mut out, mut min, mut max) = (NumericMoments::empty(), f64::INFINITY, f64::NEG_INFINITY);
     for l in 0..LANES {
         out.finite += finite[l];
         out.missing += missing[l];
-        least = if low[l] < least { low[l] } else { least };
-        most = if high[l] > most { high[l] } else { most };
+        min = if low[l] < min { low[l] } else { min };
+        max = if high[l] > max { high[l] } else { max };
     }
     out.infinite = values.len() as u64 - out.finite - out.missing;
-    (out.min, out.max) = (first_of(values, least), first_of(values, most));
+    (out.min, out.max) = (first_equal_value(values, min), first_equal_value(values, max));
     out
 }
 
 /// Returns the first value that equals `value`. This matters only for zero, whose sign may differ.
 #[inline(always)]
-fn first_of<T: Number>(values: &[T], value: f64) -> f64 {
+fn first_equal_value<T: ColumnFloat>(values: &[T], value: f64) -> f64 {
     if value != 0.0 {
         return value;
     }
     for v in values {
-        if v.number() == 0.0 {
-            return v.number();
+        if v.as_f64() == 0.0 {
+            return v.as_f64();
         }
     }
     value
@@ -125,22 +128,22 @@ fn first_of<T: Number>(values: &[T], value: f64) -> f64 {
 /// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm. A constant column gets
 /// exactly its value as the mean and zero variance.
 #[inline(always)]
-fn mean_and_m2<T: Number>(values: &[T], known: &Moments) -> (f64, f64) {
-    if known.min == known.max {
-        return (known.min, 0.0);
+fn mean_and_m2<T: ColumnFloat>(values: &[T], extremes: &NumericMoments) -> (f64, f64) {
+    if extremes.min == extremes.max {
+        return (extremes.min, 0.0);
     }
-    let n = known.finite as f64;
-    let [sum, _] = lanes(values, |v| [v, 0.0]);
-    let rough = sum / n;
-    let [drift, squares] = lanes(values, |v| [v - rough, (v - rough) * (v - rough)]);
-    let m2 = squares - drift * drift / n;
+    let n = extremes.finite as f64;
+    let [sum, _] = sum_in_lanes(values, |v| [v, 0.0]);
+    let initial_mean = sum / n;
+    let [residual_sum, squares] = sum_in_lanes(values, |v| [v - initial_mean, (v - initial_mean) * (v - initial_mean)]);
+    let m2 = squares - residual_sum * residual_sum / n;
     // Rounding can make the result negative. A NaN caused by overflow is preserved.
-    (rough + drift / n, if m2 < 0.0 { 0.0 } else { m2 })
+    (initial_mean + residual_sum / n, if m2 < 0.0 { 0.0 } else { m2 })
 }
 
 /// Sums `f` over the finite values. Lane i takes rows i, i + 16 and so on, and the lanes are added pairwise.
 #[inline(always)]
-fn lanes<T: Number>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
+fn sum_in_lanes<T: ColumnFloat>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
     let (mut first, mut second) = ([0.0; LANES], [0.0; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
     let term = |v: f64| if v.is_finite() { f(v) } else { [0.0; 2] };
@@ -148,7 +151,7 @@ fn lanes<T: Number>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
         // Compute the terms before summing them, because the compiler does not vectorize a single combined loop.
         let (mut a, mut b) = ([0.0; LANES], [0.0; LANES]);
         for l in 0..LANES {
-            [a[l], b[l]] = term(block[l].number());
+            [a[l], b[l]] = term(block[l].as_f64());
         }
         for l in 0..LANES {
             first[l] += a[l];
@@ -156,14 +159,14 @@ fn lanes<T: Number>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
         }
     }
     for (l, value) in tail.iter().enumerate() {
-        let [a, b] = term(value.number());
+        let [a, b] = term(value.as_f64());
         first[l] += a;
         second[l] += b;
     }
     [lane_sum(&first), lane_sum(&second)]
 }
 
-impl Merge for Moments {
+impl MergeablePartial for NumericMoments {
     /// Source: Chan, Golub, LeVeque (1979), "Updating formulae and a pairwise algorithm for computing sample variances".
     fn merge(&mut self, right: Self) {
         if self.finite > 0 && right.finite > 0 {
@@ -215,18 +218,18 @@ pub struct ColumnMoments {
 
 impl ColumnMoments {
     /// Converts accumulated moments to their reported form.
-    pub fn new(name: &str, moments: &Moments) -> Self {
-        let known = |value: f64| (moments.finite > 0 && value.is_finite()).then_some(value);
+    pub fn new(name: &str, moments: &NumericMoments) -> Self {
+        let if_defined = |value: f64| (moments.finite > 0 && value.is_finite()).then_some(value);
         Self {
             name: name.to_owned(),
             rows: moments.rows(),
             missing: moments.missing,
             infinite: moments.infinite,
-            mean: known(moments.mean),
-            variance: known(moments.m2 / moments.finite as f64),
-            m2: known(moments.m2),
-            min: known(moments.min),
-            max: known(moments.max),
+            mean: if_defined(moments.mean),
+            variance: if_defined(moments.m2 / moments.finite as f64),
+            m2: if_defined(moments.m2),
+            min: if_defined(moments.min),
+            max: if_defined(moments.max),
         }
     }
 }
@@ -237,27 +240,27 @@ struct Params {}
 
 pub(super) struct MomentsPass {
     names: Vec<String>,
-    level: Level,
+    level: SimdLevel,
 }
 
 impl MomentsPass {
-    pub(super) fn new(spec: &ProgramSpec, level: Level) -> Self {
-        Self { names: names(spec), level }
+    pub(super) fn new(spec: &ProgramSpec, level: SimdLevel) -> Self {
+        Self { names: column_names(spec), level }
     }
 }
 
 impl SinglePass for MomentsPass {
-    type Partial = PerSegment<PerColumn<Moments>>;
+    type Partial = PerSegment<PerColumn<NumericMoments>>;
     type Output = MomentsOutput;
 
     fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
-        let of = |rows: &Range<usize>, column| Moments::of_column(self.level, column, rows.clone());
+        let of = |rows: &Range<usize>, column| NumericMoments::from_column(self.level, column, rows.clone());
         per_segment(shard, |rows| shard.columns.iter().map(|column| of(&rows, column)).collect())
     }
 
     fn result(&self, total: Option<Self::Partial>) -> Result<MomentsOutput, LearnError> {
         let mut segments = BTreeMap::new();
-        for (segment, columns) in Segment::ALL.into_iter().zip(total.into_iter().flatten()) {
+        for (segment, columns) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
             let Some(columns) = columns else { continue };
             let named = self.names.iter().zip(&columns);
             let columns = named.filter_map(|(n, m)| m.as_ref().map(|m| ColumnMoments::new(n, m))).collect();
@@ -268,9 +271,9 @@ impl SinglePass for MomentsPass {
 }
 
 /// Builds the `moments` pass, which accepts no parameters.
-pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    let Params {} = params(spec)?;
-    Ok(Box::new(Erased(Once(MomentsPass::new(spec, level)))))
+pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params {} = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(MomentsPass::new(spec, level)))))
 }
 
 #[cfg(test)]
@@ -279,23 +282,23 @@ mod tests {
 
     #[test]
     fn a_constant_has_no_variance() {
-        let mut moments = Moments::of(&[0.1; 1000]);
-        moments.merge(Moments::of(&[0.1; 37]));
+        let mut moments = NumericMoments::from_values(&[0.1; 1000]);
+        moments.merge(NumericMoments::from_values(&[0.1; 37]));
         assert_eq!((moments.mean, moments.m2, moments.finite), (0.1, 0.0, 1037));
     }
 
     #[test]
-    fn a_large_offset_keeps_its_variance() {
+    fn variance_is_accurate_with_a_large_offset() {
         let values: Vec<f64> = (0..1000).map(|i| 1e9 + f64::from(i % 2)).collect();
-        let mut moments = Moments::of(&values[..333]);
-        moments.merge(Moments::of(&values[333..]));
+        let mut moments = NumericMoments::from_values(&values[..333]);
+        moments.merge(NumericMoments::from_values(&values[333..]));
         // The means of the two parts are accurate to 1e-7, so their squared difference is accurate to about 1e-10.
         assert!((moments.m2 / 1000.0 - 0.25).abs() < 1e-9);
     }
 
     #[test]
-    fn missing_and_infinite_values_stand_apart() {
-        let moments = Moments::of(&[f64::NAN, f64::INFINITY, 2.0, f64::NEG_INFINITY, 4.0]);
+    fn missing_and_infinite_values_are_counted_separately() {
+        let moments = NumericMoments::from_values(&[f64::NAN, f64::INFINITY, 2.0, f64::NEG_INFINITY, 4.0]);
         assert_eq!((moments.finite, moments.missing, moments.infinite), (2, 1, 2));
         assert_eq!((moments.mean, moments.m2, moments.min, moments.max), (3.0, 2.0, 2.0, 4.0));
     }

@@ -12,39 +12,39 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PerColumn, SegmentChoice, names, numbers, params};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
+use super::{PerColumn, SegmentChoice, column_names, numeric_values, parse_params};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::math::{exp, expm1, ln, log1p};
-use crate::program::{Erased, Program, ProgramSpec};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::EncodedShard;
 
 /// The number of exponents that one step tries.
-const TRIED: usize = 9;
+const CANDIDATES_PER_STEP: usize = 9;
 /// The initial search interval of the exponent.
-const WIDEST: (f64, f64) = (-5.0, 5.0);
+const INITIAL_INTERVAL: (f64, f64) = (-5.0, 5.0);
 /// The search ends when the interval is narrower than this.
-const NARROW: f64 = 1e-7;
+const INTERVAL_TOLERANCE: f64 = 1e-7;
 /// Values count as nearly constant if their standard deviation is below this fraction of their magnitude.
-const LEAST_SPREAD: f64 = 1e-7;
+const MIN_RELATIVE_DEVIATION: f64 = 1e-7;
 
 /// A family of power transforms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Family {
+pub enum PowerTransformFamily {
     /// Yeo-Johnson, which accepts any number.
     YeoJohnson,
     /// Box-Cox, which accepts only positive numbers.
     BoxCox,
 }
 
-impl Family {
+impl PowerTransformFamily {
     /// Returns the transformed value, or NaN if `x` is outside the domain.
     pub fn apply(self, x: f64, lambda: f64) -> f64 {
         match self {
-            Family::BoxCox if x <= 0.0 => f64::NAN,
-            Family::BoxCox => bent(ln(x), lambda),
-            Family::YeoJohnson if x >= 0.0 => bent(log1p(x), lambda),
-            Family::YeoJohnson => -bent(log1p(-x), 2.0 - lambda),
+            PowerTransformFamily::BoxCox if x <= 0.0 => f64::NAN,
+            PowerTransformFamily::BoxCox => box_cox_from_log(ln(x), lambda),
+            PowerTransformFamily::YeoJohnson if x >= 0.0 => box_cox_from_log(log1p(x), lambda),
+            PowerTransformFamily::YeoJohnson => -box_cox_from_log(log1p(-x), 2.0 - lambda),
         }
     }
 
@@ -67,8 +67,8 @@ impl Family {
     /// Returns the number that is raised to a power.
     fn base(self, x: f64) -> f64 {
         match self {
-            Family::BoxCox => x,
-            Family::YeoJohnson => 1.0 + x.abs(),
+            PowerTransformFamily::BoxCox => x,
+            PowerTransformFamily::YeoJohnson => 1.0 + x.abs(),
         }
     }
 
@@ -80,18 +80,18 @@ impl Family {
 
     /// Returns the logarithm of the derivative at `x` for λ = 2. For any other exponent, it is (λ − 1) times this
     /// value.
-    fn log_slope(self, x: f64, origin: Option<f64>) -> f64 {
+    fn log_jacobian(self, x: f64, origin: Option<f64>) -> f64 {
         match (self, origin) {
             (_, Some(origin)) => origin.signum() * self.log_ratio(x, origin),
-            (Family::BoxCox, None) => ln(x),
-            (Family::YeoJohnson, None) if x >= 0.0 => log1p(x),
-            (Family::YeoJohnson, None) => -log1p(-x),
+            (PowerTransformFamily::BoxCox, None) => ln(x),
+            (PowerTransformFamily::YeoJohnson, None) if x >= 0.0 => log1p(x),
+            (PowerTransformFamily::YeoJohnson, None) => -log1p(-x),
         }
     }
 
     /// Returns true if `x` is in the domain of the transform.
-    fn takes(self, x: f64) -> bool {
-        x.is_finite() && (self == Family::YeoJohnson || x > 0.0)
+    fn accepts(self, x: f64) -> bool {
+        x.is_finite() && (self == PowerTransformFamily::YeoJohnson || x > 0.0)
     }
 }
 
@@ -101,7 +101,7 @@ fn branch_exponent(x: f64, lambda: f64) -> f64 {
 }
 
 /// Returns (e^(λ·l) − 1) / λ, the Box-Cox transform of the number whose logarithm is `l`. The limit for λ = 0 is `l`.
-fn bent(l: f64, lambda: f64) -> f64 {
+fn box_cox_from_log(l: f64, lambda: f64) -> f64 {
     let product = lambda * l;
     // Near 0, use the Taylor series to avoid cancellation.
     if product.abs() < 1e-5 { l * (1.0 + product / 2.0 * (1.0 + product / 3.0)) } else { (exp(product) - 1.0) / lambda }
@@ -137,41 +137,41 @@ pub struct ColumnPower {
 
 impl ColumnPower {
     /// Returns whether the plain transformation would round away most digits of the differences between the values.
-    pub fn loses_precision(&self, family: Family) -> bool {
+    pub fn loses_precision(&self, family: PowerTransformFamily) -> bool {
         self.origin.filter(|_| self.variance > 0.0).is_some_and(|origin| {
             let scale = family.scale_at(origin, self.lambda);
-            scale < 1.0 && scale * self.variance.sqrt() < LEAST_SPREAD * family.apply(origin, self.lambda).abs()
+            scale < 1.0 && scale * self.variance.sqrt() < MIN_RELATIVE_DEVIATION * family.apply(origin, self.lambda).abs()
         })
     }
 }
 
 /// The mean and the sum of squared deviations of the values transformed with one exponent.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-struct Tally {
+struct CandidateMoments {
     mean: f64,
     deviation: f64,
 }
 
 /// The partial result of one column in one step, with the moments of each candidate exponent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Part {
+struct ColumnPartial {
     values: u64,
     odd: u64,
     log_slopes: f64,
     /// The smallest and the largest value that can be transformed; infinite if there is none.
     range: [f64; 2],
-    tried: Vec<Tally>,
+    tried: Vec<CandidateMoments>,
 }
 
-impl Merge for Part {
+impl MergeablePartial for ColumnPartial {
     /// Chan, Golub and LeVeque (1979).
     fn merge(&mut self, right: Self) {
         let (a, b) = (self.values as f64, right.values as f64);
         if b > 0.0 {
             for (left, right) in self.tried.iter_mut().zip(right.tried) {
-                let apart = right.mean - left.mean;
-                left.deviation += right.deviation + apart * apart * a * (b / (a + b));
-                left.mean += apart * (b / (a + b));
+                let delta = right.mean - left.mean;
+                left.deviation += right.deviation + delta * delta * a * (b / (a + b));
+                left.mean += delta * (b / (a + b));
             }
         }
         self.values += right.values;
@@ -182,15 +182,15 @@ impl Merge for Part {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Search {
+struct ExponentSearch {
     low: f64,
     high: f64,
     origin: Option<f64>,
-    found: Option<Found>,
+    found: Option<BestExponent>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Found {
+struct BestExponent {
     values: u64,
     odd: u64,
     lambda: f64,
@@ -198,14 +198,14 @@ struct Found {
     variance: f64,
 }
 
-impl Search {
-    fn tried(&self) -> Vec<f64> {
-        let step = (self.high - self.low) / (TRIED + 1) as f64;
-        (1..=TRIED).map(|i| self.low + step * i as f64).collect()
+impl ExponentSearch {
+    fn candidate_exponents(&self) -> Vec<f64> {
+        let step = (self.high - self.low) / (CANDIDATES_PER_STEP + 1) as f64;
+        (1..=CANDIDATES_PER_STEP).map(|i| self.low + step * i as f64).collect()
     }
 
     /// Sets the origin if all values lie on one side of zero and it is not set yet. Returns whether it did.
-    fn choose_origin(&mut self, part: &Part) -> bool {
+    fn choose_origin(&mut self, part: &ColumnPartial) -> bool {
         let [least, greatest] = part.range;
         if self.origin.is_some() || part.values == 0 || (least <= 0.0 && greatest >= 0.0) {
             return false;
@@ -215,20 +215,20 @@ impl Search {
     }
 
     /// Narrows the interval around the exponent with the highest likelihood.
-    fn narrow(&mut self, part: &Part) {
-        let tried = self.tried();
+    fn narrow(&mut self, part: &ColumnPartial) {
+        let tried = self.candidate_exponents();
         let n = part.values as f64;
         let likelihood = |i: usize| (tried[i] - 1.0) * part.log_slopes - n / 2.0 * ln(part.tried[i].deviation / n);
         let mut best = 0;
-        for i in 1..TRIED {
+        for i in 1..CANDIDATES_PER_STEP {
             // The likelihood is NaN if a transformed value overflows. Such a candidate is never better.
             if likelihood(i) > likelihood(best) || likelihood(best).is_nan() {
                 best = i;
             }
         }
         let (mean, variance) = (part.tried[best].mean, part.tried[best].deviation / n);
-        self.found = Some(Found { values: part.values, odd: part.odd, lambda: tried[best], mean, variance });
-        let step = (self.high - self.low) / (TRIED + 1) as f64;
+        self.found = Some(BestExponent { values: part.values, odd: part.odd, lambda: tried[best], mean, variance });
+        let step = (self.high - self.low) / (CANDIDATES_PER_STEP + 1) as f64;
         (self.low, self.high) = (tried[best] - step, tried[best] + step);
     }
 }
@@ -236,91 +236,97 @@ impl Search {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    family: Family,
+    family: PowerTransformFamily,
 }
 
 /// The origin of a column, and the exponents that one step tries for it.
 type Candidates = (Option<f64>, Vec<f64>);
 
 struct Power {
-    family: Family,
+    family: PowerTransformFamily,
     names: Vec<String>,
 }
 
 impl Power {
-    fn part(&self, values: &[f64], (origin, tried): &Candidates) -> Part {
-        let usable: Vec<f64> = values.iter().copied().filter(|x| self.family.takes(*x)).collect();
+    fn summarize_column(&self, values: &[f64], (origin, tried): &Candidates) -> ColumnPartial {
+        let usable: Vec<f64> = values.iter().copied().filter(|x| self.family.accepts(*x)).collect();
         let missing = values.iter().filter(|x| x.is_nan()).count();
         let n = usable.len() as f64;
         let tally = |lambda: &f64| {
             let transformed: Vec<f64> = usable.iter().map(|x| self.family.apply_relative(*x, *lambda, *origin)).collect();
             let mean = if n > 0.0 { transformed.iter().sum::<f64>() / n } else { 0.0 };
-            let (mut left, mut squares) = (0.0, 0.0);
+            let (mut residual_sum, mut squares) = (0.0, 0.0);
             for y in &transformed {
-                left += y - mean;
+                residual_sum += y - mean;
                 squares += (y - mean) * (y - mean);
             }
-            Tally { mean, deviation: if n > 0.0 { squares - left * left / n } else { 0.0 } }
+            CandidateMoments { mean, deviation: if n > 0.0 { squares - residual_sum * residual_sum / n } else { 0.0 } }
         };
-        Part {
+        ColumnPartial {
             values: usable.len() as u64,
             odd: (values.len() - missing - usable.len()) as u64,
-            log_slopes: usable.iter().map(|x| self.family.log_slope(*x, *origin)).sum(),
+            log_slopes: usable.iter().map(|x| self.family.log_jacobian(*x, *origin)).sum(),
             range: usable.iter().fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], x| [low.min(*x), high.max(*x)]),
             tried: tried.iter().map(tally).collect(),
         }
     }
 }
 
-impl Algorithm for Power {
-    type State = Vec<Search>;
-    type Message = Vec<Candidates>;
-    type Chapter = ();
-    type Local = ();
-    type Partial = PerColumn<Part>;
+impl DistributedAlgorithm for Power {
+    type State = Vec<ExponentSearch>;
+    type StepInput = Vec<Candidates>;
+    type BroadcastVariable = ();
+    type ShardState = ();
+    type Partial = PerColumn<ColumnPartial>;
     type Output = PowerOutput;
 
-    fn start(&self) -> Result<Vec<Search>, LearnError> {
-        let (low, high) = WIDEST;
-        Ok(vec![Search { low, high, origin: None, found: None }; self.names.len()])
+    fn start(&self) -> Result<Vec<ExponentSearch>, LearnError> {
+        let (low, high) = INITIAL_INTERVAL;
+        Ok(vec![ExponentSearch { low, high, origin: None, found: None }; self.names.len()])
     }
 
-    fn message(&self, state: &Vec<Search>) -> Vec<Candidates> {
-        state.iter().map(|search| (search.origin, search.tried())).collect()
+    fn step_input(&self, state: &Vec<ExponentSearch>) -> Vec<Candidates> {
+        state.iter().map(|search| (search.origin, search.candidate_exponents())).collect()
     }
 
-    fn partial(&self, message: &Vec<Candidates>, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<Part>> {
+    fn partial(&self, message: &Vec<Candidates>, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<ColumnPartial>> {
         let rows = SegmentChoice::Train.range(shard);
         let columns = shard.columns.iter().zip(message);
-        let part = |(column, tried): (_, &Candidates)| numbers(column, rows.clone()).map(|values| self.part(&values, tried));
+        let part = |(column, tried): (_, &Candidates)| {
+            numeric_values(column, rows.clone()).map(|values| self.summarize_column(&values, tried))
+        };
         (!rows.is_empty()).then(|| columns.map(part).collect())
     }
 
-    fn update(&self, state: &mut Vec<Search>, total: Option<PerColumn<Part>>) -> Result<Progress, LearnError> {
+    fn update(
+        &self,
+        state: &mut Vec<ExponentSearch>,
+        total: Option<PerColumn<ColumnPartial>>,
+    ) -> Result<AlgorithmProgress, LearnError> {
         let Some(total) = total else {
             state.clear();
-            return Ok(Progress::Done);
+            return Ok(AlgorithmProgress::Done);
         };
-        let mut narrow = true;
+        let mut converged = true;
         for (search, part) in state.iter_mut().zip(&total) {
             let Some(part) = part else { continue };
             // The first step is repeated relative to the origin that it found.
             if search.choose_origin(part) {
-                narrow = false;
+                converged = false;
                 continue;
             }
             search.narrow(part);
             // There is nothing to search for if the column has invalid values or fewer than two distinct ones.
             let idle = part.values < 2 || part.odd > 0 || part.tried.iter().all(|tally| tally.deviation <= 0.0);
-            narrow &= idle || search.high - search.low < NARROW;
+            converged &= idle || search.high - search.low < INTERVAL_TOLERANCE;
         }
-        Ok(if narrow { Progress::Done } else { Progress::Continue })
+        Ok(if converged { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 
-    fn finish(&self, state: Vec<Search>) -> Result<PowerOutput, LearnError> {
+    fn finish(&self, state: Vec<ExponentSearch>) -> Result<PowerOutput, LearnError> {
         let finite = |x: f64| if x.is_finite() { x } else { 0.0 };
-        let column = |(name, search): (&String, Search)| {
-            let Found { values, odd, lambda, mean, variance } = search.found?;
+        let column = |(name, search): (&String, ExponentSearch)| {
+            let BestExponent { values, odd, lambda, mean, variance } = search.found?;
             Some(ColumnPower {
                 name: name.clone(),
                 values,
@@ -337,9 +343,9 @@ impl Algorithm for Power {
 
 /// Validates the parameters and builds the `power` program over the training rows. `family` is `yeo-johnson` or
 /// `box-cox`.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let Params { family } = params(spec)?;
-    Ok(Box::new(Erased(Power { family, names: names(spec) })))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params { family } = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(Power { family, names: column_names(spec) })))
 }
 
 #[cfg(test)]
@@ -347,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transformed_values_are_those_of_scipy() {
+    fn transformed_values_match_scipy() {
         // SciPy 1.17: stats.yeojohnson(x, lmbda), stats.boxcox(x, lmbda)
         for (x, lambda, expected) in [
             (2.0, 0.5, 1.4641016151377544),
@@ -355,17 +361,21 @@ mod tests {
             (-2.0, 2.0, -1.0986122886681098),
             (-2.0, 0.5, -2.797434948471088),
         ] {
-            assert!((Family::YeoJohnson.apply(x, lambda) - expected).abs() < 1e-14, "{x} {lambda}");
+            assert!((PowerTransformFamily::YeoJohnson.apply(x, lambda) - expected).abs() < 1e-14, "{x} {lambda}");
         }
-        assert!((Family::BoxCox.apply(3.0, -1.5) - 0.5383666068467498).abs() < 1e-14);
-        assert!((bent(0.7, 1.000_1e-5) - bent(0.7, 1.5e-5)).abs() < 2e-6);
+        assert!((PowerTransformFamily::BoxCox.apply(3.0, -1.5) - 0.5383666068467498).abs() < 1e-14);
+        assert!((box_cox_from_log(0.7, 1.000_1e-5) - box_cox_from_log(0.7, 1.5e-5)).abs() < 2e-6);
     }
 
     #[test]
     fn relative_values_are_an_affine_function_of_plain_ones() {
-        for (family, origin) in [(Family::BoxCox, 0.3), (Family::YeoJohnson, 2.0), (Family::YeoJohnson, -1.5)] {
+        for (family, origin) in [
+            (PowerTransformFamily::BoxCox, 0.3),
+            (PowerTransformFamily::YeoJohnson, 2.0),
+            (PowerTransformFamily::YeoJohnson, -1.5),
+        ] {
             for lambda in [-1.5, 0.0, 0.7, 2.0] {
-                for x in [-4.0, -1.6, 0.0, 0.25, 2.1, 9.0].into_iter().filter(|x| family.takes(*x)) {
+                for x in [-4.0, -1.6, 0.0, 0.25, 2.1, 9.0].into_iter().filter(|x| family.accepts(*x)) {
                     let relative = family.apply_relative(x, lambda, Some(origin));
                     let plain = family.apply(origin, lambda) + relative * family.scale_at(origin, lambda);
                     assert!((plain - family.apply(x, lambda)).abs() < 1e-12, "{family:?} {origin} {lambda} {x}");

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::order::{key, value};
-use super::{PerColumn, Runs, SegmentChoice, merge_runs, names, numbers, params, wide_float};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
+use super::sort_key::{from_sort_key, to_sort_key};
+use super::{PerColumn, SegmentChoice, SortedRuns, column_names, merge_runs, numeric_values, parse_params, wide_float};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
 
 const KEY_BITS: u32 = 64;
 
@@ -41,12 +41,12 @@ pub struct ColumnQuantiles {
     /// Rows with null or NaN.
     pub missing: u64,
     /// In the order of the probabilities; empty if the column has no values.
-    pub quantiles: Vec<Quantile>,
+    pub quantiles: Vec<ExactQuantile>,
 }
 
 /// One quantile: the two surrounding order statistics and the position between them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Quantile {
+pub struct ExactQuantile {
     /// Probability in [0, 1].
     pub probability: f64,
     /// Order statistic ⌊(n − 1) · probability⌋, counted from 0. May be infinite.
@@ -79,24 +79,24 @@ fn interpolate(lower: f64, upper: f64, fraction: f64) -> f64 {
 
 /// A requested order statistic, located as a key prefix and a rank among the keys with that prefix.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Target {
+struct RankTarget {
     prefix: u64,
     rank: u64,
 }
 
 /// The search state of one column, with two targets per probability.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Search {
+struct ColumnSearch {
     values: u64,
     missing: u64,
-    targets: Vec<Target>,
+    targets: Vec<RankTarget>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
     /// The number of leading key bits that have been resolved.
     depth: u32,
-    columns: PerColumn<Search>,
+    columns: PerColumn<ColumnSearch>,
 }
 
 /// The step input: for each column, the ascending `depth`-bit prefixes whose keys are counted. `None` counts every key.
@@ -108,12 +108,12 @@ struct Message {
 
 /// A histogram of one column's keys by their leading `depth + step_bits(depth)` bits.
 #[derive(Debug, Serialize, Deserialize)]
-struct Part {
+struct KeyHistogram {
     missing: u64,
-    cells: Runs<u64, u64>,
+    cells: SortedRuns<u64, u64>,
 }
 
-impl Merge for Part {
+impl MergeablePartial for KeyHistogram {
     fn merge(&mut self, right: Self) {
         self.missing += right.missing;
         merge_runs(&mut self.cells, right.cells);
@@ -121,7 +121,7 @@ impl Merge for Part {
 }
 
 /// Counts the values whose keys start with one of `prefixes`, using a dense array of buckets per prefix.
-fn count(values: &[f64], depth: u32, prefixes: &[u64]) -> Part {
+fn build_histogram(values: &[f64], depth: u32, prefixes: &[u64]) -> KeyHistogram {
     let bits = step_bits(depth);
     let mask = (1u64 << bits) - 1;
     let mut dense = vec![0u64; prefixes.len() << bits];
@@ -131,13 +131,13 @@ fn count(values: &[f64], depth: u32, prefixes: &[u64]) -> Part {
             missing += 1;
             continue;
         }
-        let cell = key(*number) >> (KEY_BITS - depth - bits);
+        let cell = to_sort_key(*number) >> (KEY_BITS - depth - bits);
         if let Ok(at) = prefixes.binary_search(&(cell >> bits)) {
             dense[at << bits | (cell & mask) as usize] += 1;
         }
     }
     let cell = |(i, n): (usize, &u64)| (*n > 0).then(|| (prefixes[i >> bits] << bits | i as u64 & mask, *n));
-    Part { missing, cells: dense.iter().enumerate().filter_map(cell).collect() }
+    KeyHistogram { missing, cells: dense.iter().enumerate().filter_map(cell).collect() }
 }
 
 #[derive(Deserialize)]
@@ -154,37 +154,37 @@ struct Quantiles {
 }
 
 /// Returns the integer rank at or below a probability, and the fractional remainder.
-fn rank(values: u64, probability: f64) -> (u64, f64) {
+fn rank_and_fraction(values: u64, probability: f64) -> (u64, f64) {
     let position = (values - 1) as f64 * probability;
     let floor = position.floor();
     (floor as u64, position - floor)
 }
 
 /// Returns an interpolated quantile of `values` values, which must not be 0. `at` returns the value with a given rank.
-pub(super) fn interpolated(values: u64, probability: f64, at: impl Fn(u64) -> f64) -> f64 {
-    let (lower, fraction) = rank(values, probability);
+pub(super) fn interpolated_quantile(values: u64, probability: f64, at: impl Fn(u64) -> f64) -> f64 {
+    let (lower, fraction) = rank_and_fraction(values, probability);
     interpolate(at(lower), at((lower + 1).min(values - 1)), fraction)
 }
 
 impl Quantiles {
     /// Computes the target ranks of a column, after the first step has counted its values.
-    fn search(&self, part: &Part) -> Search {
+    fn start_search(&self, part: &KeyHistogram) -> ColumnSearch {
         let values = part.cells.iter().map(|(_, n)| n).sum();
         let mut targets = Vec::new();
         for probability in self.params.probabilities.iter().filter(|_| values > 0) {
-            let (lower, fraction) = rank(values, *probability);
+            let (lower, fraction) = rank_and_fraction(values, *probability);
             let upper = if fraction > 0.0 { (lower + 1).min(values - 1) } else { lower };
-            targets.extend([lower, upper].map(|rank| Target { prefix: 0, rank }));
+            targets.extend([lower, upper].map(|rank| RankTarget { prefix: 0, rank }));
         }
-        Search { values, missing: part.missing, targets }
+        ColumnSearch { values, missing: part.missing, targets }
     }
 
-    fn column(&self, name: &str, search: &Search) -> ColumnQuantiles {
+    fn column_quantiles(&self, name: &str, search: &ColumnSearch) -> ColumnQuantiles {
         let pairs = self.params.probabilities.iter().zip(search.targets.chunks_exact(2));
-        let quantile = |(probability, pair): (&f64, &[Target])| {
-            let (lower, upper) = (value(pair[0].prefix), value(pair[1].prefix));
-            let fraction = rank(search.values, *probability).1;
-            Quantile { probability: *probability, lower, upper, fraction, value: interpolate(lower, upper, fraction) }
+        let quantile = |(probability, pair): (&f64, &[RankTarget])| {
+            let (lower, upper) = (from_sort_key(pair[0].prefix), from_sort_key(pair[1].prefix));
+            let fraction = rank_and_fraction(search.values, *probability).1;
+            ExactQuantile { probability: *probability, lower, upper, fraction, value: interpolate(lower, upper, fraction) }
         };
         let quantiles = pairs.map(quantile).collect();
         ColumnQuantiles { name: name.to_owned(), values: search.values, missing: search.missing, quantiles }
@@ -192,7 +192,7 @@ impl Quantiles {
 }
 
 /// Extends the prefix of a target to the bucket that contains its rank.
-fn descend(target: &mut Target, cells: &Runs<u64, u64>, bits: u32) {
+fn descend(target: &mut RankTarget, cells: &SortedRuns<u64, u64>, bits: u32) {
     let start = cells.partition_point(|(cell, _)| cell >> bits < target.prefix);
     for (cell, count) in &cells[start..] {
         if target.rank < *count {
@@ -203,44 +203,44 @@ fn descend(target: &mut Target, cells: &Runs<u64, u64>, bits: u32) {
     }
 }
 
-impl Algorithm for Quantiles {
+impl DistributedAlgorithm for Quantiles {
     type State = State;
-    type Message = Message;
-    type Chapter = ();
-    type Local = ();
-    type Partial = PerColumn<Part>;
+    type StepInput = Message;
+    type BroadcastVariable = ();
+    type ShardState = ();
+    type Partial = PerColumn<KeyHistogram>;
     type Output = QuantilesOutput;
 
     fn start(&self) -> Result<State, LearnError> {
         Ok(State { depth: 0, columns: Vec::new() })
     }
 
-    fn message(&self, state: &State) -> Message {
-        let distinct = |search: &Search| search.targets.iter().map(|t| t.prefix).collect::<BTreeSet<_>>();
-        let column = |search: &Option<Search>| search.iter().flat_map(distinct).collect();
+    fn step_input(&self, state: &State) -> Message {
+        let distinct = |search: &ColumnSearch| search.targets.iter().map(|t| t.prefix).collect::<BTreeSet<_>>();
+        let column = |search: &Option<ColumnSearch>| search.iter().flat_map(distinct).collect();
         let prefixes = (state.depth > 0).then(|| state.columns.iter().map(column).collect());
         Message { depth: state.depth, prefixes }
     }
 
-    fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<Part>> {
+    fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<KeyHistogram>> {
         let rows = self.params.segment.range(shard);
         if rows.is_empty() {
             return None;
         }
-        let part = |(i, column): (usize, &Column)| {
+        let part = |(i, column): (usize, &EncodedColumn)| {
             let prefixes = match &message.prefixes {
                 None => &[0][..],
                 Some(columns) => columns.get(i)?,
             };
-            numbers(column, rows.clone()).map(|values| count(&values, message.depth, prefixes))
+            numeric_values(column, rows.clone()).map(|values| build_histogram(&values, message.depth, prefixes))
         };
         Some(shard.columns.iter().enumerate().map(part).collect())
     }
 
-    fn update(&self, state: &mut State, total: Option<PerColumn<Part>>) -> Result<Progress, LearnError> {
-        let Some(total) = total else { return Ok(Progress::Done) };
+    fn update(&self, state: &mut State, total: Option<PerColumn<KeyHistogram>>) -> Result<AlgorithmProgress, LearnError> {
+        let Some(total) = total else { return Ok(AlgorithmProgress::Done) };
         if state.depth == 0 {
-            state.columns = total.iter().map(|part| part.as_ref().map(|p| self.search(p))).collect();
+            state.columns = total.iter().map(|part| part.as_ref().map(|p| self.start_search(p))).collect();
         }
         let bits = step_bits(state.depth);
         for (search, part) in state.columns.iter_mut().zip(&total) {
@@ -249,25 +249,25 @@ impl Algorithm for Quantiles {
         }
         state.depth += bits;
         let idle = state.columns.iter().flatten().all(|s| s.targets.is_empty());
-        Ok(if idle || state.depth == KEY_BITS { Progress::Done } else { Progress::Continue })
+        Ok(if idle || state.depth == KEY_BITS { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 
     fn finish(&self, state: State) -> Result<QuantilesOutput, LearnError> {
         let named = self.names.iter().zip(&state.columns);
-        let columns = named.filter_map(|(name, search)| search.as_ref().map(|s| self.column(name, s))).collect();
+        let columns = named.filter_map(|(name, search)| search.as_ref().map(|s| self.column_quantiles(name, s))).collect();
         Ok(QuantilesOutput { columns })
     }
 }
 
 /// Validates the parameters and builds the `quantiles` program. The parameters are `probabilities` (each in [0, 1]) and
 /// `segment` (default: all rows).
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let params: Params = params(spec)?;
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let params: Params = parse_params(spec)?;
     if let Some(wrong) = params.probabilities.iter().find(|p| !(0.0..=1.0).contains(*p)) {
         let message = format!("{wrong} is not a probability; use numbers from 0 to 1");
         return Err(LearnError::param("probabilities", message));
     }
-    Ok(Box::new(Erased(Quantiles { params, names: names(spec) })))
+    Ok(Box::new(ErasedAlgorithm(Quantiles { params, names: column_names(spec) })))
 }
 
 #[cfg(test)]

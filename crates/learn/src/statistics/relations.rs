@@ -10,56 +10,59 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::category_targets::Tally;
-use super::{Once, PerColumn, Runs, SegmentChoice, SinglePass, merge_runs, names, numbers, params, runs_of_sorted};
-use crate::algorithm::{LearnError, Merge};
-use crate::distributions::{chi_squared_above, f_above};
+use super::category_targets::WeightedMoments;
+use super::{
+    PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, numeric_values,
+    parse_params, runs_from_sorted,
+};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::distributions::{chi_squared_survival, f_survival};
 use crate::math::ln;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
 
 /// The result of `relations`, with every column in schema order. Empty if there are no training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RelationsOutput {
     /// A relation for each column.
-    pub columns: Vec<(String, Relation)>,
+    pub columns: Vec<(String, TargetRelation)>,
 }
 
 /// The sufficient statistics of the association between a column and the target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Relation {
+pub enum TargetRelation {
     /// The moments of a numeric column in each target class. Weights are row counts, and missing values are skipped.
-    ByClass(Vec<Tally>),
+    ByClass(Vec<WeightedMoments>),
     /// The joint moments of a numeric column and a numeric target.
-    Joint(Joint),
+    Joint(JointMoments),
     /// The contingency table of categories by class. Missing values, if any, form the first category.
     Table(Vec<Vec<u64>>),
     /// The moments of a numeric target in each category.
-    Grouped(Vec<Tally>),
+    Grouped(Vec<WeightedMoments>),
 }
 
 /// The result of a statistical test.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Tested {
+pub struct HypothesisTestResult {
     /// The test statistic, such as χ² or F.
     pub score: f64,
     /// The p-value under the null hypothesis, such as independence of the column and the target.
     pub p: f64,
 }
 
-impl Relation {
+impl TargetRelation {
     /// Runs the test that suits this relation: Pearson's χ² test, a one-way ANOVA, or the F-test of a simple linear
     /// regression.
-    pub fn test(&self) -> Tested {
+    pub fn test(&self) -> HypothesisTestResult {
         match self {
-            Relation::Table(rows) => chi_squared(rows),
-            Relation::ByClass(groups) | Relation::Grouped(groups) => variance_ratio(groups),
-            Relation::Joint(joint) => {
+            TargetRelation::Table(rows) => chi_squared(rows),
+            TargetRelation::ByClass(groups) | TargetRelation::Grouped(groups) => anova_f_test(groups),
+            TargetRelation::Joint(joint) => {
                 let df = joint.rows - 2.0;
                 let explained = joint.product * joint.product / (joint.deviations[0] * joint.deviations[1]);
                 let score = if explained >= 1.0 { f64::INFINITY } else { explained / (1.0 - explained) * df };
-                Tested { score, p: f_above(score, 1.0, df) }
+                HypothesisTestResult { score, p: f_survival(score, 1.0, df) }
             }
         }
     }
@@ -69,26 +72,26 @@ impl Relation {
     /// For a numeric target, this is the fraction of its variance that the column explains. For a contingency table, it
     /// is the explained fraction of the class entropy (Theil's U). For a numeric column and a class target, it is the
     /// fraction of the column's variance that lies between the classes.
-    pub fn explains(&self) -> f64 {
-        let share = match self {
-            Relation::Table(rows) => {
+    pub fn explained_fraction(&self) -> f64 {
+        let fraction = match self {
+            TargetRelation::Table(rows) => {
                 let (total, _, by_class) = margins(rows);
-                let share = |class: &f64| class / total;
-                let entropy: f64 = by_class.iter().map(share).filter(|p| *p > 0.0).map(|p| -p * ln(p)).sum();
-                self.information().unwrap_or(0.0) / entropy
+                let fraction = |class: &f64| class / total;
+                let entropy: f64 = by_class.iter().map(fraction).filter(|p| *p > 0.0).map(|p| -p * ln(p)).sum();
+                self.mutual_information().unwrap_or(0.0) / entropy
             }
-            Relation::ByClass(groups) | Relation::Grouped(groups) => {
-                let all: Tally = groups.iter().copied().sum();
+            TargetRelation::ByClass(groups) | TargetRelation::Grouped(groups) => {
+                let all: WeightedMoments = groups.iter().copied().sum();
                 1.0 - groups.iter().map(|group| group.deviation).sum::<f64>() / all.deviation
             }
-            Relation::Joint(joint) => joint.product * joint.product / (joint.deviations[0] * joint.deviations[1]),
+            TargetRelation::Joint(joint) => joint.product * joint.product / (joint.deviations[0] * joint.deviations[1]),
         };
-        if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 }
+        if fraction.is_finite() { fraction.clamp(0.0, 1.0) } else { 0.0 }
     }
 
     /// Returns the mutual information of a contingency table in nats, or `None` for other relations.
-    pub fn information(&self) -> Option<f64> {
-        let Relation::Table(rows) = self else { return None };
+    pub fn mutual_information(&self) -> Option<f64> {
+        let TargetRelation::Table(rows) = self else { return None };
         let (total, by_row, by_class) = margins(rows);
         let mut sum = 0.0;
         for (cells, row) in rows.iter().zip(&by_row) {
@@ -109,9 +112,9 @@ fn margins(rows: &[Vec<u64>]) -> (f64, Vec<f64>, Vec<f64>) {
     (by_row.iter().sum(), by_row, by_class)
 }
 
-fn chi_squared(rows: &[Vec<u64>]) -> Tested {
+fn chi_squared(rows: &[Vec<u64>]) -> HypothesisTestResult {
     let (total, by_row, by_class) = margins(rows);
-    let met = by_class.iter().filter(|class| **class > 0.0).count();
+    let present_classes = by_class.iter().filter(|class| **class > 0.0).count();
     let mut score = 0.0;
     for (cells, row) in rows.iter().zip(&by_row) {
         for (cell, class) in cells.iter().zip(&by_class).filter(|(_, class)| **class > 0.0) {
@@ -119,28 +122,28 @@ fn chi_squared(rows: &[Vec<u64>]) -> Tested {
             score += (*cell as f64 - expected) * (*cell as f64 - expected) / expected;
         }
     }
-    let df = rows.len().saturating_sub(1) * met.saturating_sub(1);
-    Tested { score, p: if df == 0 { 1.0 } else { chi_squared_above(score, df as f64) } }
+    let df = rows.len().saturating_sub(1) * present_classes.saturating_sub(1);
+    HypothesisTestResult { score, p: if df == 0 { 1.0 } else { chi_squared_survival(score, df as f64) } }
 }
 
 /// Runs a one-way ANOVA F-test, which compares the variance between the groups with the variance within them.
-fn variance_ratio(groups: &[Tally]) -> Tested {
-    let met: Vec<&Tally> = groups.iter().filter(|group| group.weight > 0.0).collect();
-    let rows: f64 = met.iter().map(|group| group.weight).sum();
-    let mean = met.iter().map(|group| group.weight * group.mean).sum::<f64>() / rows;
-    let between: f64 = met.iter().map(|group| group.weight * (group.mean - mean) * (group.mean - mean)).sum();
-    let within: f64 = met.iter().map(|group| group.deviation).sum();
-    let (df1, df2) = (met.len() as f64 - 1.0, rows - met.len() as f64);
+fn anova_f_test(groups: &[WeightedMoments]) -> HypothesisTestResult {
+    let present: Vec<&WeightedMoments> = groups.iter().filter(|group| group.weight > 0.0).collect();
+    let rows: f64 = present.iter().map(|group| group.weight).sum();
+    let mean = present.iter().map(|group| group.weight * group.mean).sum::<f64>() / rows;
+    let between: f64 = present.iter().map(|group| group.weight * (group.mean - mean) * (group.mean - mean)).sum();
+    let within: f64 = present.iter().map(|group| group.deviation).sum();
+    let (df1, df2) = (present.len() as f64 - 1.0, rows - present.len() as f64);
     if df1 < 1.0 || df2 < 1.0 || between == 0.0 {
-        return Tested { score: 0.0, p: 1.0 };
+        return HypothesisTestResult { score: 0.0, p: 1.0 };
     }
     let score = between / df1 / (within / df2);
-    Tested { score, p: f_above(score, df1, df2) }
+    HypothesisTestResult { score, p: f_survival(score, df1, df2) }
 }
 
 /// The means, sums of squares and cross product of two numeric columns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Joint {
+pub struct JointMoments {
     /// The number of rows.
     pub rows: f64,
     /// Means of column and target.
@@ -151,20 +154,20 @@ pub struct Joint {
     pub product: f64,
 }
 
-impl AddAssign for Joint {
+impl AddAssign for JointMoments {
     /// Merges with the formula of Chan, Golub and LeVeque (1979), extended to cross products.
     fn add_assign(&mut self, other: Self) {
         if self.rows == 0.0 {
             *self = other;
         } else if other.rows > 0.0 {
             let rows = self.rows + other.rows;
-            let (share, both) = (other.rows / rows, self.rows * (other.rows / rows));
-            let apart = [other.means[0] - self.means[0], other.means[1] - self.means[1]];
-            for (i, apart) in apart.iter().enumerate() {
-                self.deviations[i] += other.deviations[i] + apart * apart * both;
-                self.means[i] += apart * share;
+            let (share, cross_weight) = (other.rows / rows, self.rows * (other.rows / rows));
+            let delta = [other.means[0] - self.means[0], other.means[1] - self.means[1]];
+            for (i, delta) in delta.iter().enumerate() {
+                self.deviations[i] += other.deviations[i] + delta * delta * cross_weight;
+                self.means[i] += delta * share;
             }
-            self.product += other.product + apart[0] * apart[1] * both;
+            self.product += other.product + delta[0] * delta[1] * cross_weight;
             self.rows = rows;
         }
     }
@@ -172,26 +175,26 @@ impl AddAssign for Joint {
 
 /// The statistics of one category: its row count per class, or the moments of its targets.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-enum Cell {
+enum CategoryStats {
     Classes(Vec<u64>),
-    Targets(Tally),
+    Targets(WeightedMoments),
 }
 
-impl AddAssign for Cell {
+impl AddAssign for CategoryStats {
     fn add_assign(&mut self, other: Self) {
         match (self, other) {
-            (Cell::Classes(a), Cell::Classes(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
-            (Cell::Targets(a), Cell::Targets(b)) => *a += b,
+            (CategoryStats::Classes(a), CategoryStats::Classes(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
+            (CategoryStats::Targets(a), CategoryStats::Targets(b)) => *a += b,
             _ => {}
         }
     }
 }
 
 #[derive(Serialize, Deserialize)]
-enum Part {
-    ByClass(Vec<Tally>),
-    Joint(Joint),
-    Values { over: bool, cells: Runs<Option<Vec<u8>>, Cell> },
+enum RelationPartial {
+    ByClass(Vec<WeightedMoments>),
+    Joint(JointMoments),
+    Values { over: bool, cells: SortedRuns<Option<Vec<u8>>, CategoryStats> },
 }
 
 #[derive(Deserialize)]
@@ -208,13 +211,13 @@ struct Relations {
     classes: usize,
 }
 
-impl Merge for Part {
+impl MergeablePartial for RelationPartial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (Part::ByClass(a), Part::ByClass(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
-            (Part::Joint(a), Part::Joint(b)) => *a += b,
-            (Part::Values { over, cells }, Part::Values { over: too, cells: others }) => {
-                *over |= too;
+            (RelationPartial::ByClass(a), RelationPartial::ByClass(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
+            (RelationPartial::Joint(a), RelationPartial::Joint(b)) => *a += b,
+            (RelationPartial::Values { over, cells }, RelationPartial::Values { over: other_over, cells: others }) => {
+                *over |= other_over;
                 merge_runs(cells, others);
             }
             _ => {}
@@ -223,66 +226,71 @@ impl Merge for Part {
 }
 
 impl Relations {
-    fn cell(&self, target: f64) -> Cell {
+    fn stats_of_one_row(&self, target: f64) -> CategoryStats {
         if self.classes == 0 {
-            return Cell::Targets(Tally { weight: 1.0, mean: target, deviation: 0.0 });
+            return CategoryStats::Targets(WeightedMoments { weight: 1.0, mean: target, deviation: 0.0 });
         }
         let mut rows = vec![0; self.classes];
         if let Some(rows) = rows.get_mut(target as usize) {
             *rows = 1;
         }
-        Cell::Classes(rows)
+        CategoryStats::Classes(rows)
     }
 
-    fn values(&self, codes: &[u32], values: &[Box<[u8]>], target: &[f64]) -> Part {
-        let mut all: Vec<Option<Cell>> = vec![None; values.len() + 1];
+    fn summarize_categories(&self, codes: &[u32], values: &[Box<[u8]>], target: &[f64]) -> RelationPartial {
+        let mut all: Vec<Option<CategoryStats>> = vec![None; values.len() + 1];
         for (code, y) in codes.iter().zip(target) {
             // The last slot is for missing values.
             let at = (*code as usize).min(values.len());
             match &mut all[at] {
                 Some(cell) => match (cell, self.classes) {
-                    (Cell::Classes(rows), _) => rows.iter_mut().skip(*y as usize).take(1).for_each(|rows| *rows += 1),
-                    (Cell::Targets(tally), _) => *tally += Tally { weight: 1.0, mean: *y, deviation: 0.0 },
+                    (CategoryStats::Classes(rows), _) => rows.iter_mut().skip(*y as usize).take(1).for_each(|rows| *rows += 1),
+                    (CategoryStats::Targets(tally), _) => *tally += WeightedMoments { weight: 1.0, mean: *y, deviation: 0.0 },
                 },
-                none => *none = Some(self.cell(*y)),
+                none => *none = Some(self.stats_of_one_row(*y)),
             }
         }
-        let value = |(at, cell): (usize, Option<Cell>)| Some((values.get(at).map(|value| value.to_vec()), cell?));
-        let mut cells: Vec<(Option<Vec<u8>>, Cell)> = all.into_iter().enumerate().filter_map(value).collect();
+        let value = |(at, cell): (usize, Option<CategoryStats>)| Some((values.get(at).map(|value| value.to_vec()), cell?));
+        let mut cells: Vec<(Option<Vec<u8>>, CategoryStats)> = all.into_iter().enumerate().filter_map(value).collect();
         cells.sort_by(|a, b| a.0.cmp(&b.0));
-        self.bounded(Part::Values { over: false, cells: runs_of_sorted(cells) })
+        self.enforce_limit(RelationPartial::Values { over: false, cells: runs_from_sorted(cells) })
     }
 
-    fn bounded(&self, part: Part) -> Part {
+    fn enforce_limit(&self, part: RelationPartial) -> RelationPartial {
         match part {
-            Part::Values { over, cells } if over || cells.len() > self.limit => Part::Values { over: true, cells: Vec::new() },
+            RelationPartial::Values { over, cells } if over || cells.len() > self.limit => {
+                RelationPartial::Values { over: true, cells: Vec::new() }
+            }
             other => other,
         }
     }
 
-    fn numbers(&self, values: &[f64], target: &[f64]) -> Part {
+    fn summarize_numbers(&self, values: &[f64], target: &[f64]) -> RelationPartial {
         let rows = values.iter().zip(target).filter(|(x, _)| x.is_finite());
         if self.classes == 0 {
-            let mut joint = Joint::default();
-            rows.for_each(|(x, y)| joint += Joint { rows: 1.0, means: [*x, *y], ..Joint::default() });
-            return Part::Joint(joint);
+            let mut joint = JointMoments::default();
+            rows.for_each(|(x, y)| joint += JointMoments { rows: 1.0, means: [*x, *y], ..JointMoments::default() });
+            return RelationPartial::Joint(joint);
         }
-        let mut tallies = vec![Tally::default(); self.classes];
+        let mut tallies = vec![WeightedMoments::default(); self.classes];
         for (x, y) in rows {
             if let Some(tally) = tallies.get_mut(*y as usize) {
-                *tally += Tally { weight: 1.0, mean: *x, deviation: 0.0 };
+                *tally += WeightedMoments { weight: 1.0, mean: *x, deviation: 0.0 };
             }
         }
-        Part::ByClass(tallies)
+        RelationPartial::ByClass(tallies)
     }
 
-    fn relation(&self, name: &str, part: Part) -> Result<Relation, LearnError> {
-        let finite = |tallies: &[Tally]| tallies.iter().all(|tally| tally.mean.is_finite() && tally.deviation.is_finite());
+    fn relation(&self, name: &str, part: RelationPartial) -> Result<TargetRelation, LearnError> {
+        let finite =
+            |tallies: &[WeightedMoments]| tallies.iter().all(|tally| tally.mean.is_finite() && tally.deviation.is_finite());
         let fits = match &part {
-            Part::ByClass(tallies) => finite(tallies),
-            Part::Joint(joint) => joint.product.is_finite() && joint.means.iter().chain(&joint.deviations).all(|x| x.is_finite()),
-            Part::Values { cells, .. } => {
-                cells.iter().all(|(_, cell)| if let Cell::Targets(tally) = cell { finite(&[*tally]) } else { true })
+            RelationPartial::ByClass(tallies) => finite(tallies),
+            RelationPartial::Joint(joint) => {
+                joint.product.is_finite() && joint.means.iter().chain(&joint.deviations).all(|x| x.is_finite())
+            }
+            RelationPartial::Values { cells, .. } => {
+                cells.iter().all(|(_, cell)| if let CategoryStats::Targets(tally) = cell { finite(&[*tally]) } else { true })
             }
         };
         if !fits {
@@ -291,24 +299,25 @@ impl Relations {
             return Err(LearnError::Data(message));
         }
         Ok(match part {
-            Part::ByClass(tallies) => Relation::ByClass(tallies),
-            Part::Joint(joint) => Relation::Joint(joint),
-            Part::Values { over, cells } if over || cells.len() > self.limit => {
+            RelationPartial::ByClass(tallies) => TargetRelation::ByClass(tallies),
+            RelationPartial::Joint(joint) => TargetRelation::Joint(joint),
+            RelationPartial::Values { over, cells } if over || cells.len() > self.limit => {
                 return Err(LearnError::Data(format!(
-                    "column `{name}` has more than {} distinct values: group rare ones in SQL, or bin numbers with `quantile_bins`",
+                    "column `{name}` has more than {} distinct values: group rare ones in SQL, or bin numbers with \
+                     `quantile_bins`",
                     self.limit
                 )));
             }
-            Part::Values { cells, .. } if self.classes == 0 => Relation::Grouped(
+            RelationPartial::Values { cells, .. } if self.classes == 0 => TargetRelation::Grouped(
                 cells
                     .into_iter()
-                    .filter_map(|(_, cell)| if let Cell::Targets(tally) = cell { Some(tally) } else { None })
+                    .filter_map(|(_, cell)| if let CategoryStats::Targets(tally) = cell { Some(tally) } else { None })
                     .collect(),
             ),
-            Part::Values { cells, .. } => Relation::Table(
+            RelationPartial::Values { cells, .. } => TargetRelation::Table(
                 cells
                     .into_iter()
-                    .filter_map(|(_, cell)| if let Cell::Classes(rows) = cell { Some(rows) } else { None })
+                    .filter_map(|(_, cell)| if let CategoryStats::Classes(rows) = cell { Some(rows) } else { None })
                     .collect(),
             ),
         })
@@ -316,63 +325,75 @@ impl Relations {
 }
 
 impl SinglePass for Relations {
-    type Partial = PerColumn<Part>;
+    type Partial = PerColumn<RelationPartial>;
     type Output = RelationsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<Part>> {
+    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<RelationPartial>> {
         let rows = SegmentChoice::Train.range(shard);
         let target = shard.target.as_ref().filter(|_| !rows.is_empty())?;
-        let part = |column: &Column| match column {
-            Column::Bytes { codes, values } => Some(self.values(&codes[rows.clone()], values, &target[rows.clone()])),
-            column => numbers(column, rows.clone()).map(|values| self.numbers(&values, &target[rows.clone()])),
+        let part = |column: &EncodedColumn| match column {
+            EncodedColumn::Bytes { codes, values } => {
+                Some(self.summarize_categories(&codes[rows.clone()], values, &target[rows.clone()]))
+            }
+            column => numeric_values(column, rows.clone()).map(|values| self.summarize_numbers(&values, &target[rows.clone()])),
         };
         Some(shard.columns.iter().map(part).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<Part>>) -> Result<RelationsOutput, LearnError> {
+    fn result(&self, total: Option<PerColumn<RelationPartial>>) -> Result<RelationsOutput, LearnError> {
         let named = self.names.iter().zip(total.into_iter().flatten());
-        let of = |(name, part): (&String, Option<Part>)| part.map(|part| Ok((name.clone(), self.relation(name, part)?)));
-        Ok(RelationsOutput { columns: named.filter_map(of).collect::<Result<_, LearnError>>()? })
+        let named_relation =
+            |(name, part): (&String, Option<RelationPartial>)| part.map(|part| Ok((name.clone(), self.relation(name, part)?)));
+        Ok(RelationsOutput { columns: named.filter_map(named_relation).collect::<Result<_, LearnError>>()? })
     }
 }
 
 /// Validates the parameters and builds the `relations` pass over the training rows. `limit` is the maximum number of
 /// distinct values in a categorical column.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let Params { limit } = params(spec)?;
-    Ok(Box::new(Erased(Once(Relations { limit: limit as usize, names: names(spec), classes: spec.schema.classes.len() }))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params { limit } = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Relations {
+        limit: limit as usize,
+        names: column_names(spec),
+        classes: spec.schema.classes.len(),
+    }))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn close(found: f64, expected: f64) {
+    fn assert_close(found: f64, expected: f64) {
         assert!((found - expected).abs() <= 1e-9 * expected.abs(), "{found} is not {expected}");
     }
 
     #[test]
     fn tests_agree_with_published_values() {
         // Pearson's test of [[40,56,31,30],[24,32,10,15],[29,42,0,12]], as R's chisq.test prints it: 21.9958, df 6, p 0.001213.
-        let table = Relation::Table(vec![vec![40, 24, 29], vec![56, 32, 42], vec![31, 10, 0], vec![30, 15, 12]]);
+        let table = TargetRelation::Table(vec![vec![40, 24, 29], vec![56, 32, 42], vec![31, 10, 0], vec![30, 15, 12]]);
         let found = table.test();
         assert!((found.score - 21.9958).abs() < 5e-5 && (found.p - 0.001213).abs() < 5e-7, "{found:?}");
         // SciPy 1.17: stats.f_oneway([1, 2, 4], [3, 5, 7, 6], [2, 2])
-        let group = |values: &[f64]| values.iter().map(|x| Tally { weight: 1.0, mean: *x, deviation: 0.0 }).sum::<Tally>();
+        let group = |values: &[f64]| {
+            values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, deviation: 0.0 }).sum::<WeightedMoments>()
+        };
         let groups = vec![group(&[1.0, 2.0, 4.0]), group(&[]), group(&[3.0, 5.0, 7.0, 6.0]), group(&[2.0, 2.0])];
-        let found = Relation::ByClass(groups).test();
-        close(found.score, 4.652173913043479);
-        close(found.p, 0.06025724461166413);
+        let found = TargetRelation::ByClass(groups).test();
+        assert_close(found.score, 4.652173913043479);
+        assert_close(found.p, 0.06025724461166413);
         // SciPy 1.17: r, p = stats.pearsonr([1, 2, 3, 4, 7], [2, 1, 4, 3, 9]); F = r²/(1−r²)·3
-        let mut joint = Joint::default();
+        let mut joint = JointMoments::default();
         for (x, y) in [(1.0, 2.0), (2.0, 1.0), (3.0, 4.0), (4.0, 3.0), (7.0, 9.0)] {
-            joint += Joint { rows: 1.0, means: [x, y], ..Joint::default() };
+            joint += JointMoments { rows: 1.0, means: [x, y], ..JointMoments::default() };
         }
-        let found = Relation::Joint(joint).test();
-        close(found.score, 16.647133757961754);
-        close(found.p, 0.026588858860769886);
+        let found = TargetRelation::Joint(joint).test();
+        assert_close(found.score, 16.647133757961754);
+        assert_close(found.p, 0.026588858860769886);
         // scikit-learn 1.9: metrics.mutual_info_score(None, None, contingency=[[10, 3], [2, 9]])
-        close(Relation::Table(vec![vec![10, 3], vec![2, 9]]).information().unwrap_or(0.0), 0.18322275161447063);
-        assert_eq!(Relation::Table(vec![vec![10, 3]]).test().p, 1.0);
+        assert_close(
+            TargetRelation::Table(vec![vec![10, 3], vec![2, 9]]).mutual_information().unwrap_or(0.0),
+            0.18322275161447063,
+        );
+        assert_eq!(TargetRelation::Table(vec![vec![10, 3]]).test().p, 1.0);
     }
 }

@@ -7,10 +7,10 @@ use std::cmp::Ordering;
 use std::ops::AddAssign;
 
 /// (key, value) pairs with ascending, distinct keys.
-pub(crate) type Runs<K, V> = Vec<(K, V)>;
+pub(crate) type SortedRuns<K, V> = Vec<(K, V)>;
 
 /// Merges `right` into `left`, adding the values of equal keys.
-pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut Runs<K, V>, right: Runs<K, V>) {
+pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut SortedRuns<K, V>, right: SortedRuns<K, V>) {
     if left.last().zip(right.first()).is_none_or(|(l, r)| l.0 < r.0) {
         left.extend(right);
         return;
@@ -35,8 +35,8 @@ pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut Runs<K, V>, right: Run
 }
 
 /// Builds runs from pairs that are sorted by key. The values of equal keys are added in order.
-pub(crate) fn runs_of_sorted<K: Eq, V: AddAssign>(sorted: impl IntoIterator<Item = (K, V)>) -> Runs<K, V> {
-    let mut out: Runs<K, V> = Vec::new();
+pub(crate) fn runs_from_sorted<K: Eq, V: AddAssign>(sorted: impl IntoIterator<Item = (K, V)>) -> SortedRuns<K, V> {
+    let mut out: SortedRuns<K, V> = Vec::new();
     for (key, value) in sorted {
         match out.last_mut() {
             Some(last) if last.0 == key => last.1 += value,
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn merging_is_sorting_and_adding() {
-        let runs = |keys: &[u8]| runs_of_sorted(keys.iter().map(|k| (*k, 1u64)));
+        let runs = |keys: &[u8]| runs_from_sorted(keys.iter().map(|k| (*k, 1u64)));
         let cases: [(&[u8], &[u8]); 5] =
             [(&[], &[]), (&[1], &[]), (&[1, 2, 2], &[3]), (&[1, 5, 9], &[1, 2, 9]), (&[7, 8], &[1, 2])];
         for (left, right) in cases {

@@ -8,28 +8,28 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 
 use super::vocabulary::VocabularyValue;
-use super::{Once, Runs, SinglePass, merge_runs, params, runs_of_sorted};
-use crate::algorithm::{LearnError, Merge};
-use crate::philox::Stream;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
+use super::{SinglePass, SinglePassAlgorithm, SortedRuns, merge_runs, parse_params, runs_from_sorted};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::philox::RandomStream;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
 
 /// The number of hash bits that select a row's bucket.
-const CELL_BITS: u32 = 14;
+const BUCKET_BITS: u32 = 14;
 
 /// Assigns rows to buckets uniformly at random.
 #[derive(Debug, Clone, Copy)]
-pub struct Cells(Stream);
+pub struct StratificationBuckets(RandomStream);
 
-impl Cells {
+impl StratificationBuckets {
     /// Creates the assignment for a seed.
     pub fn new(seed: u64) -> Self {
-        Self(Stream::new(seed, "split", 0, 0))
+        Self(RandomStream::new(seed, "split", 0, 0))
     }
 
     /// Returns the bucket of a row, from 0 to 2^14 − 1.
-    pub fn of(&self, row_id: u128) -> u32 {
-        (self.0.bits(row_id) >> (u64::BITS - CELL_BITS)) as u32
+    pub fn bucket_of(&self, row_id: u128) -> u32 {
+        (self.0.bits(row_id) >> (u64::BITS - BUCKET_BITS)) as u32
     }
 }
 
@@ -39,12 +39,12 @@ pub struct StrataOutput {
     /// The number of rows whose class is null.
     pub nulls: u64,
     /// The classes in bytewise order.
-    pub classes: Vec<Stratum>,
+    pub classes: Vec<StratumCuts>,
 }
 
 /// One class and its cut points.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Stratum {
+pub struct StratumCuts {
     /// The value of the class.
     pub value: VocabularyValue,
     /// The number of rows in the class.
@@ -55,23 +55,23 @@ pub struct Stratum {
 
 /// The row counts of one class by bucket.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Drawn(Runs<u32, u64>);
+struct BucketCounts(SortedRuns<u32, u64>);
 
-impl AddAssign for Drawn {
+impl AddAssign for BucketCounts {
     fn add_assign(&mut self, other: Self) {
         merge_runs(&mut self.0, other.0);
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct Part {
+struct StrataPartial {
     nulls: u64,
     /// The maximum number of classes to retain. It is one more than the limit, which suffices to detect the error.
     most: usize,
-    classes: Runs<Vec<u8>, Drawn>,
+    classes: SortedRuns<Vec<u8>, BucketCounts>,
 }
 
-impl Merge for Part {
+impl MergeablePartial for StrataPartial {
     fn merge(&mut self, right: Self) {
         self.nulls += right.nulls;
         merge_runs(&mut self.classes, right.classes);
@@ -92,60 +92,68 @@ struct Params {
 struct Strata(Params);
 
 /// Returns the bucket before which the row count is closest to `share` of `rows`. Ties go to the first.
-fn cut(drawn: &Runs<u32, u64>, rows: u64, share: f64) -> u32 {
+fn find_cut(counts: &SortedRuns<u32, u64>, rows: u64, share: f64) -> u32 {
     let wanted = share * rows as f64;
     let (mut before, mut best) = (0, (wanted, 0));
-    for (cell, count) in drawn {
+    for (cell, count) in counts {
         before += count;
-        let off = (before as f64 - wanted).abs();
-        if off < best.0 {
-            best = (off, cell + 1);
+        let distance = (before as f64 - wanted).abs();
+        if distance < best.0 {
+            best = (distance, cell + 1);
         }
     }
     best.1
 }
 
 impl SinglePass for Strata {
-    type Partial = Part;
+    type Partial = StrataPartial;
     type Output = StrataOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Part> {
-        let (Some(Column::Bytes { codes, values }), Some(ids)) = (shard.columns.first(), &shard.row_ids) else { return None };
-        let (draw, mut drawn) = (Cells::new(self.0.seed), vec![Vec::new(); values.len()]);
+    fn leaf(&self, shard: &EncodedShard) -> Option<StrataPartial> {
+        let (Some(EncodedColumn::Bytes { codes, values }), Some(ids)) = (shard.columns.first(), &shard.row_ids) else {
+            return None;
+        };
+        let (buckets, mut buckets_by_class) = (StratificationBuckets::new(self.0.seed), vec![Vec::new(); values.len()]);
         let mut nulls = 0;
         for (code, id) in codes.iter().zip(ids.iter()) {
-            match drawn.get_mut(*code as usize) {
-                Some(cells) => cells.push(draw.of(*id)),
+            match buckets_by_class.get_mut(*code as usize) {
+                Some(cells) => cells.push(buckets.bucket_of(*id)),
                 None => nulls += 1,
             }
         }
         let counted = |mut cells: Vec<u32>| {
             cells.sort_unstable();
-            Drawn(runs_of_sorted(cells.into_iter().map(|cell| (cell, 1))))
+            BucketCounts(runs_from_sorted(cells.into_iter().map(|cell| (cell, 1))))
         };
-        let mut classes: Vec<(Vec<u8>, Drawn)> = values
+        let mut classes: Vec<(Vec<u8>, BucketCounts)> = values
             .iter()
-            .zip(drawn)
+            .zip(buckets_by_class)
             .filter(|(_, cells)| !cells.is_empty())
             .map(|(v, cells)| (v.to_vec(), counted(cells)))
             .collect();
         classes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        let (mut classes, most) = (runs_of_sorted(classes), self.0.limit as usize + 1);
-        classes.truncate(most);
-        Some(Part { nulls, most, classes })
+        let (mut classes, max_classes) = (runs_from_sorted(classes), self.0.limit as usize + 1);
+        classes.truncate(max_classes);
+        Some(StrataPartial { nulls, most: max_classes, classes })
     }
 
-    fn result(&self, total: Option<Part>) -> Result<StrataOutput, LearnError> {
+    fn result(&self, total: Option<StrataPartial>) -> Result<StrataOutput, LearnError> {
         let Params { shares, limit, .. } = &self.0;
-        let Part { nulls, classes, .. } = total.unwrap_or(Part { nulls: 0, most: 0, classes: Vec::new() });
+        let StrataPartial { nulls, classes, .. } = total.unwrap_or(StrataPartial { nulls: 0, most: 0, classes: Vec::new() });
         if classes.len() as u64 > *limit {
-            let message =
-                format!("the column of a stratified split has more than {limit} distinct values; set `split.column` to a column of classes");
+            let message = format!(
+                "the column of a stratified split has more than {limit} distinct values; set `split.column` to a \
+                     column of classes"
+            );
             return Err(LearnError::Data(message));
         }
-        let stratum = |(value, Drawn(drawn)): (Vec<u8>, Drawn)| {
+        let stratum = |(value, BucketCounts(drawn)): (Vec<u8>, BucketCounts)| {
             let rows = drawn.iter().map(|(_, count)| count).sum();
-            Stratum { value: VocabularyValue(value), rows, cuts: shares.iter().map(|share| cut(&drawn, rows, *share)).collect() }
+            StratumCuts {
+                value: VocabularyValue(value),
+                rows,
+                cuts: shares.iter().map(|share| find_cut(&drawn, rows, *share)).collect(),
+            }
         };
         Ok(StrataOutput { nulls, classes: classes.into_iter().map(stratum).collect() })
     }
@@ -153,8 +161,8 @@ impl SinglePass for Strata {
 
 /// Validates the parameters and builds the `strata` pass. The parameters are `seed`, `shares` (ascending cumulative
 /// proportions) and `limit` (the maximum number of classes).
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(Once(Strata(params(spec)?)))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Strata(parse_params(spec)?)))))
 }
 
 #[cfg(test)]
@@ -162,9 +170,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_as_close_as_cells_allow() {
-        let one_each: Runs<u32, u64> = [3, 5, 9, 12, 40].map(|cell| (cell, 1)).into();
-        assert_eq!([0.0, 0.2, 0.4, 0.9, 1.0].map(|share| cut(&one_each, 5, share)), [0, 4, 6, 13, 41]);
-        assert_eq!(cut(&vec![(7, 10)], 10, 0.2), 0, "rows of one bucket stay together");
+    fn cut_is_the_closest_bucket_boundary() {
+        let one_each: SortedRuns<u32, u64> = [3, 5, 9, 12, 40].map(|cell| (cell, 1)).into();
+        assert_eq!([0.0, 0.2, 0.4, 0.9, 1.0].map(|share| find_cut(&one_each, 5, share)), [0, 4, 6, 13, 41]);
+        assert_eq!(find_cut(&vec![(7, 10)], 10, 0.2), 0, "rows of one bucket stay together");
     }
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::compensated::Compensated;
-use super::moments::{ColumnMoments, Moments};
-use super::{Once, PerSegment, SinglePass, params, per_segment};
-use crate::algorithm::{LearnError, Merge};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{EncodedShard, Segment, Shared};
+use super::compensated::CompensatedSum;
+use super::moments::{ColumnMoments, NumericMoments};
+use super::{PerSegment, SinglePass, SinglePassAlgorithm, parse_params, per_segment};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedShard, SharedSlice};
 
 /// The result of `target_summary`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -52,28 +52,28 @@ pub struct TargetSummary {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Part {
+struct TargetPartial {
     has_target: bool,
-    target: Moments,
+    target: NumericMoments,
     zeros: u64,
     ones: u64,
-    weight_sum: Compensated,
+    weight_sum: CompensatedSum,
     negative_weights: u64,
     unusable_weights: u64,
 }
 
-impl Part {
-    fn of(target: Option<&[f64]>, weight: Option<&[f64]>, rows: usize) -> Self {
+impl TargetPartial {
+    fn from_columns(target: Option<&[f64]>, weight: Option<&[f64]>, rows: usize) -> Self {
         let count = |values: &[f64], keep: fn(f64) -> bool| values.iter().filter(|v| keep(**v)).count() as u64;
         let values = target.unwrap_or_default();
         let weights = weight.unwrap_or_default();
         let weight_sum = match weight {
-            Some(weights) => Compensated::of(weights.iter().copied().filter(|w| w.is_finite())),
-            None => Compensated::of([rows as f64]),
+            Some(weights) => CompensatedSum::from_terms(weights.iter().copied().filter(|w| w.is_finite())),
+            None => CompensatedSum::from_terms([rows as f64]),
         };
         Self {
             has_target: target.is_some(),
-            target: Moments::of(values),
+            target: NumericMoments::from_values(values),
             zeros: count(values, |v| v == 0.0),
             ones: count(values, |v| v == 1.0),
             weight_sum,
@@ -83,7 +83,7 @@ impl Part {
     }
 }
 
-impl Merge for Part {
+impl MergeablePartial for TargetPartial {
     fn merge(&mut self, right: Self) {
         self.has_target &= right.has_target;
         self.target.merge(right.target);
@@ -95,8 +95,8 @@ impl Merge for Part {
     }
 }
 
-impl From<Part> for TargetSummary {
-    fn from(part: Part) -> Self {
+impl From<TargetPartial> for TargetSummary {
+    fn from(part: TargetPartial) -> Self {
         let target = ColumnMoments::new("target", &part.target);
         Self {
             rows: target.rows,
@@ -119,21 +119,21 @@ impl From<Part> for TargetSummary {
 #[serde(deny_unknown_fields)]
 struct Params {}
 
-struct Summary;
+struct TargetSummaryPass;
 
-impl SinglePass for Summary {
-    type Partial = PerSegment<Part>;
+impl SinglePass for TargetSummaryPass {
+    type Partial = PerSegment<TargetPartial>;
     type Output = TargetSummaryOutput;
 
     fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
         per_segment(shard, |rows| {
-            let of = |values: &'_ Option<Shared<f64>>| values.as_ref().map(|v| v[rows.clone()].to_vec());
-            Part::of(of(&shard.target).as_deref(), of(&shard.weight).as_deref(), rows.len())
+            let of = |values: &'_ Option<SharedSlice<f64>>| values.as_ref().map(|v| v[rows.clone()].to_vec());
+            TargetPartial::from_columns(of(&shard.target).as_deref(), of(&shard.weight).as_deref(), rows.len())
         })
     }
 
     fn result(&self, total: Option<Self::Partial>) -> Result<TargetSummaryOutput, LearnError> {
-        let parts = Segment::ALL.into_iter().zip(total.into_iter().flatten());
+        let parts = DataSplit::ALL.into_iter().zip(total.into_iter().flatten());
         let mut segments = BTreeMap::new();
         for (segment, part) in parts.filter_map(|(s, p)| p.map(|p| (s, p))) {
             if !part.has_target {
@@ -150,7 +150,7 @@ impl SinglePass for Summary {
 }
 
 /// Builds the `target_summary` pass, which accepts no parameters.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let Params {} = params(spec)?;
-    Ok(Box::new(Erased(Once(Summary))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params {} = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(TargetSummaryPass))))
 }

@@ -5,10 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Once, PerColumn, Runs, SegmentChoice, SinglePass, merge_runs, names, params, runs_of_sorted};
-use crate::algorithm::{LearnError, Merge};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
+use super::{
+    PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, parse_params,
+    runs_from_sorted,
+};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
 
 /// The default of `limit`, the maximum number of distinct values.
 pub const DEFAULT_LIMIT: u64 = 100_000;
@@ -83,17 +86,17 @@ impl TryFrom<Written> for VocabularyValue {
 
 /// The partial result of one column. Once the limit is exceeded, the values are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
-struct Part {
+struct VocabularyPartial {
     rows: u64,
     nulls: u64,
     limit: u64,
     /// True if the column has more than `limit` distinct values.
     over: bool,
-    values: Runs<Vec<u8>, u64>,
+    values: SortedRuns<Vec<u8>, u64>,
 }
 
-impl Part {
-    fn of(codes: &[u32], values: &[Box<[u8]>], limit: u64) -> Self {
+impl VocabularyPartial {
+    fn from_column(codes: &[u32], values: &[Box<[u8]>], limit: u64) -> Self {
         let mut counts = vec![0_u64; values.len()];
         let mut nulls = 0;
         for code in codes {
@@ -105,7 +108,7 @@ impl Part {
         let seen = values.iter().zip(counts).filter(|(_, count)| *count > 0);
         let mut seen: Vec<(&[u8], u64)> = seen.map(|(value, count)| (value.as_ref(), count)).collect();
         seen.sort_unstable_by_key(|(value, _)| *value);
-        let counted = runs_of_sorted(seen);
+        let counted = runs_from_sorted(seen);
         let mut part = Self { rows: codes.len() as u64, nulls, limit, over: counted.len() as u64 > limit, values: Vec::new() };
         if !part.over {
             part.values = counted.into_iter().map(|(v, n)| (v.to_vec(), n)).collect();
@@ -114,7 +117,7 @@ impl Part {
     }
 }
 
-impl Merge for Part {
+impl MergeablePartial for VocabularyPartial {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
         self.nulls += right.nulls;
@@ -148,7 +151,7 @@ struct Vocabulary {
 }
 
 impl Vocabulary {
-    fn column(&self, name: &str, part: Part) -> Result<ColumnVocabulary, LearnError> {
+    fn finish_column(&self, name: &str, part: VocabularyPartial) -> Result<ColumnVocabulary, LearnError> {
         if part.over && !self.params.only_few {
             let Params { limit, advice, .. } = &self.params;
             return Err(LearnError::Data(format!("column `{name}` has more than {limit} distinct values: {advice}")));
@@ -159,21 +162,23 @@ impl Vocabulary {
 }
 
 impl SinglePass for Vocabulary {
-    type Partial = PerColumn<Part>;
+    type Partial = PerColumn<VocabularyPartial>;
     type Output = VocabularyOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<Part>> {
+    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<VocabularyPartial>> {
         let rows = self.params.segment.range(shard);
-        let part = |column: &Column| match column {
-            Column::Bytes { codes, values } => Some(Part::of(&codes[rows.clone()], values, self.params.limit)),
+        let part = |column: &EncodedColumn| match column {
+            EncodedColumn::Bytes { codes, values } => {
+                Some(VocabularyPartial::from_column(&codes[rows.clone()], values, self.params.limit))
+            }
             _ => None,
         };
         (!rows.is_empty()).then(|| shard.columns.iter().map(part).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<Part>>) -> Result<VocabularyOutput, LearnError> {
+    fn result(&self, total: Option<PerColumn<VocabularyPartial>>) -> Result<VocabularyOutput, LearnError> {
         let named = self.names.iter().zip(total.into_iter().flatten());
-        let columns = named.filter_map(|(name, part)| part.map(|p| self.column(name, p))).collect::<Result<_, _>>()?;
+        let columns = named.filter_map(|(name, part)| part.map(|p| self.finish_column(name, p))).collect::<Result<_, _>>()?;
         Ok(VocabularyOutput { columns })
     }
 }
@@ -184,6 +189,6 @@ impl SinglePass for Vocabulary {
 /// * `limit`: the maximum number of distinct values. Defaults to 100,000.
 /// * `advice`: the fix to suggest if a column exceeds the limit.
 /// * `only_few`: if true, a column that exceeds the limit gets an empty vocabulary instead of an error.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    Ok(Box::new(Erased(Once(Vocabulary { params: params(spec)?, names: names(spec) }))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Vocabulary { params: parse_params(spec)?, names: column_names(spec) }))))
 }

@@ -7,15 +7,15 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Once, PerColumn, Runs, SegmentChoice, SinglePass, merge_runs, names, params};
-use crate::algorithm::{LearnError, Merge};
-use crate::lexicon::Lexicon;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard};
-use crate::text::{Analysis, Analyzer};
+use super::{PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, parse_params};
+use crate::algorithm::{LearnError, MergeablePartial};
+use crate::interner::StringInterner;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{EncodedColumn, EncodedShard};
+use crate::text::{AnalyzerConfig, TextAnalyzer};
 
 /// The maximum number of distinct terms that are counted per column, which bounds memory use.
-const MOST_COUNTED: usize = 5_000_000;
+const MAX_COUNTED_TERMS: usize = 5_000_000;
 
 /// The result of `words`, with every string column in schema order. Empty if there were no rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -38,9 +38,9 @@ pub struct ColumnWords {
 /// The rules for selecting vocabulary terms, as in scikit-learn's `CountVectorizer`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Chosen {
+pub struct TermSelection {
     /// The tokenization settings.
-    pub analysis: Analysis,
+    pub analysis: AnalyzerConfig,
     /// The minimum number of documents that must contain a term (`min_df`).
     pub least_texts: u64,
     /// The maximum fraction of the documents that may contain a term (`max_df`).
@@ -52,12 +52,12 @@ pub struct Chosen {
 
 /// The number of documents that contain a term, and its total number of occurrences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-struct Seen {
+struct TermFrequency {
     texts: u64,
     times: u64,
 }
 
-impl AddAssign for Seen {
+impl AddAssign for TermFrequency {
     fn add_assign(&mut self, other: Self) {
         self.texts += other.texts;
         self.times += other.times;
@@ -66,14 +66,14 @@ impl AddAssign for Seen {
 
 /// The partial result of one column. Once the limit is exceeded, the terms are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
-struct Part {
+struct TermsPartial {
     texts: u64,
     over: bool,
-    terms: Runs<String, Seen>,
+    terms: SortedRuns<String, TermFrequency>,
 }
 
-impl Part {
-    fn of(analyzer: &Analyzer, codes: &[u32], values: &[Box<[u8]>]) -> Self {
+impl TermsPartial {
+    fn from_documents(analyzer: &TextAnalyzer, codes: &[u32], values: &[Box<[u8]>]) -> Self {
         let mut rows = vec![0_u64; values.len()];
         for code in codes {
             if let Some(rows) = rows.get_mut(*code as usize) {
@@ -82,28 +82,28 @@ impl Part {
         }
         // For each term, the 1-based index of the last document that contained it, so that a document is counted only
         // once.
-        let mut seen: Vec<(usize, Seen)> = Vec::new();
-        let mut known = Lexicon::default();
-        let of_rows = values.iter().zip(&rows).enumerate().filter(|(_, (_, rows))| **rows > 0);
-        for (at, (text, &rows)) in of_rows {
-            analyzer.terms(&String::from_utf8_lossy(text), |term| {
-                let code = known.code(term.as_bytes()) as usize;
+        let mut seen: Vec<(usize, TermFrequency)> = Vec::new();
+        let mut interner = StringInterner::default();
+        let used_documents = values.iter().zip(&rows).enumerate().filter(|(_, (_, rows))| **rows > 0);
+        for (at, (text, &rows)) in used_documents {
+            analyzer.for_each_term(&String::from_utf8_lossy(text), |term| {
+                let code = interner.intern(term.as_bytes()) as usize;
                 if code == seen.len() {
-                    seen.push((0, Seen::default()));
+                    seen.push((0, TermFrequency::default()));
                 }
                 let entry = &mut seen[code];
                 let is_new = entry.0 != at + 1;
                 entry.0 = at + 1;
-                entry.1 += Seen { texts: if is_new { rows } else { 0 }, times: rows };
+                entry.1 += TermFrequency { texts: if is_new { rows } else { 0 }, times: rows };
             });
         }
-        let term = |code: u32| (String::from_utf8_lossy(known.text(code)).into_owned(), seen[code as usize].1);
-        let terms: Runs<String, Seen> = known.ascending().into_iter().map(term).collect();
-        Self { texts: rows.iter().sum(), over: false, terms }.bounded()
+        let term = |code: u32| (String::from_utf8_lossy(interner.text(code)).into_owned(), seen[code as usize].1);
+        let terms: SortedRuns<String, TermFrequency> = interner.sorted_codes().into_iter().map(term).collect();
+        Self { texts: rows.iter().sum(), over: false, terms }.enforce_limit()
     }
 
-    fn bounded(mut self) -> Self {
-        self.over |= self.terms.len() > MOST_COUNTED;
+    fn enforce_limit(mut self) -> Self {
+        self.over |= self.terms.len() > MAX_COUNTED_TERMS;
         if self.over {
             self.terms = Vec::new();
         }
@@ -111,31 +111,32 @@ impl Part {
     }
 }
 
-impl Merge for Part {
+impl MergeablePartial for TermsPartial {
     fn merge(&mut self, right: Self) {
         let mut terms = std::mem::take(&mut self.terms);
         merge_runs(&mut terms, right.terms);
-        *self = Self { texts: self.texts + right.texts, over: self.over || right.over, terms }.bounded();
+        *self = Self { texts: self.texts + right.texts, over: self.over || right.over, terms }.enforce_limit();
     }
 }
 
-struct Words {
-    chosen: Chosen,
-    analyzer: Analyzer,
+struct WordsPass {
+    selection: TermSelection,
+    analyzer: TextAnalyzer,
     names: Vec<String>,
 }
 
-impl Words {
-    fn column(&self, name: &str, part: Part) -> Result<ColumnWords, LearnError> {
+impl WordsPass {
+    fn select_terms(&self, name: &str, part: TermsPartial) -> Result<ColumnWords, LearnError> {
         if part.over {
             return Err(LearnError::Data(format!(
-                "column `{name}` has more than {MOST_COUNTED} distinct terms: reduce `ngrams`, or use `hash_words`, which needs no vocabulary"
+                "column `{name}` has more than {MAX_COUNTED_TERMS} distinct terms: reduce `ngrams`, or use `hash_words`, \
+                 which needs no vocabulary"
             )));
         }
-        let Chosen { least_texts, most_share, most_terms, .. } = &self.chosen;
-        let most = most_share * part.texts as f64;
+        let TermSelection { least_texts, most_share, most_terms, .. } = &self.selection;
+        let max_documents = most_share * part.texts as f64;
         let mut terms = part.terms;
-        terms.retain(|(_, seen)| seen.texts >= *least_texts && seen.texts as f64 <= most);
+        terms.retain(|(_, seen)| seen.texts >= *least_texts && seen.texts as f64 <= max_documents);
         if terms.len() as u64 > *most_terms {
             terms.sort_by(|a, b| b.1.times.cmp(&a.1.times).then_with(|| a.0.cmp(&b.0)));
             terms.truncate(*most_terms as usize);
@@ -146,29 +147,31 @@ impl Words {
     }
 }
 
-impl SinglePass for Words {
-    type Partial = PerColumn<Part>;
+impl SinglePass for WordsPass {
+    type Partial = PerColumn<TermsPartial>;
     type Output = WordsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<Part>> {
+    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<TermsPartial>> {
         let rows = SegmentChoice::Train.range(shard);
-        let part = |column: &Column| match column {
-            Column::Bytes { codes, values } => Some(Part::of(&self.analyzer, &codes[rows.clone()], values)),
+        let part = |column: &EncodedColumn| match column {
+            EncodedColumn::Bytes { codes, values } => {
+                Some(TermsPartial::from_documents(&self.analyzer, &codes[rows.clone()], values))
+            }
             _ => None,
         };
         (!rows.is_empty()).then(|| shard.columns.iter().map(part).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<Part>>) -> Result<WordsOutput, LearnError> {
+    fn result(&self, total: Option<PerColumn<TermsPartial>>) -> Result<WordsOutput, LearnError> {
         let named = self.names.iter().zip(total.into_iter().flatten());
-        let columns = named.filter_map(|(name, part)| part.map(|p| self.column(name, p))).collect::<Result<_, _>>()?;
+        let columns = named.filter_map(|(name, part)| part.map(|p| self.select_terms(name, p))).collect::<Result<_, _>>()?;
         Ok(WordsOutput { columns })
     }
 }
 
 /// Validates the parameters (see [`TermSelection`]) and builds the `words` pass over the training rows.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let chosen: Chosen = params(spec)?;
-    let analyzer = Analyzer::new(&chosen.analysis).map_err(|e| LearnError::param("analysis", e))?;
-    Ok(Box::new(Erased(Once(Words { chosen, analyzer, names: names(spec) }))))
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let selection: TermSelection = parse_params(spec)?;
+    let analyzer = TextAnalyzer::new(&selection.analysis).map_err(|e| LearnError::param("analysis", e))?;
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(WordsPass { selection, analyzer, names: column_names(spec) }))))
 }

@@ -11,20 +11,20 @@ use crate::algorithm::LearnError;
 use crate::program::reduce_scatter::ExchangeOffer;
 
 use super::CELLS;
-use super::boosting::{Message, Part};
-use super::exchange::OwnerAnswers;
-use super::grown::Grown;
-use super::growth::Growing;
+use super::binned_tree::BinnedTree;
+use super::boosting::{BoostingStepInput, PartialTree};
+use super::exchange::OwnerSplitResults;
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, SplitContext, feature_ranges};
+use super::growth::TreeGrower;
 use super::histogram::Histogram;
-use super::params::Settings;
+use super::params::TreeSettings;
 use super::partial::LeafSum;
-use super::ranges::{Owner, Question, Rules, ranges};
 use super::remote::RemoteOwners;
-use super::split::Scale;
+use super::split::GradientScale;
 
 /// Limits on the memory and message size of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct TreeBatchLimits {
     /// The maximum number of trees per batch. A worker stores a row partition for each.
     pub trees: usize,
     /// The maximum total number of leaves per batch. Every step resends the trees' splits.
@@ -33,20 +33,20 @@ pub struct Limits {
     /// in an accumulator, 24 once many rows were added, and at most 16 when serialized.
     pub cells: usize,
     /// The maximum number of cells cached for histogram subtraction, at 8 or 16 bytes each.
-    pub kept: usize,
+    pub cached_cells: usize,
     /// The number of features per range. Each step builds histograms for one range.
     pub range: usize,
 }
 
-impl Default for Limits {
+impl Default for TreeBatchLimits {
     fn default() -> Self {
-        Self { trees: 32, leaves: 1 << 18, cells: 6 << 20, kept: 16 << 20, range: 1_024 }
+        Self { trees: 32, leaves: 1 << 18, cells: 6 << 20, cached_cells: 16 << 20, range: 1_024 }
     }
 }
 
-impl Limits {
+impl TreeBatchLimits {
     /// Returns the batch size for trees with `leaves` leaves.
-    pub fn trees_of(&self, leaves: u64) -> usize {
+    pub fn trees_per_batch(&self, leaves: u64) -> usize {
         let by_leaves = usize::try_from(self.leaves / leaves.max(1)).unwrap_or(usize::MAX);
         by_leaves.min(self.trees).max(1)
     }
@@ -54,8 +54,8 @@ impl Limits {
 
 /// A batch of trees that are being grown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Batch {
-    trees: Vec<Growing>,
+pub struct TreeBatch {
+    trees: Vec<TreeGrower>,
     /// The index of the current feature range.
     range: u32,
     /// The number of node queries in progress for each tree. It is fixed after the first feature range.
@@ -63,26 +63,26 @@ pub struct Batch {
     /// One split finder per feature range. They only hold caches, so losing them just means that more histograms are
     /// requested.
     #[serde(skip)]
-    owners: Vec<Owner>,
+    owners: Vec<FeatureRangeOwner>,
     /// Replaces `owners` while workers search the splits.
     #[serde(skip)]
     remote: Option<RemoteOwners>,
 }
 
-impl Batch {
+impl TreeBatch {
     /// Creates a batch of root nodes from tree indices and gradient scales.
-    pub fn new(trees: impl Iterator<Item = (u32, Scale)>) -> Self {
-        let trees = trees.map(|(tree, scale)| Growing::new(tree, scale)).collect();
+    pub fn new(trees: impl Iterator<Item = (u32, GradientScale)>) -> Self {
+        let trees = trees.map(|(tree, scale)| TreeGrower::new(tree, scale)).collect();
         Self { trees, range: 0, window: Vec::new(), owners: Vec::new(), remote: None }
     }
 
     /// Returns the trees.
-    pub(super) fn trees(&self) -> &[Growing] {
+    pub(super) fn trees(&self) -> &[TreeGrower] {
         &self.trees
     }
 
     /// Returns the trees to a caller that searches their splits itself.
-    pub(super) fn trees_mut(&mut self) -> &mut [Growing] {
+    pub(super) fn trees_mut(&mut self) -> &mut [TreeGrower] {
         &mut self.trees
     }
 
@@ -98,33 +98,40 @@ impl Batch {
 
     /// Returns whether all trees have finished splitting.
     pub fn is_grown(&self) -> bool {
-        self.trees.iter().all(|tree| tree.open() == 0)
+        self.trees.iter().all(|tree| tree.pending_count() == 0)
     }
 
     /// Returns whether no tree has a split.
-    pub fn is_bare(&self) -> bool {
+    pub fn has_no_splits(&self) -> bool {
         self.trees.iter().all(|tree| tree.splits.is_empty())
     }
 
     /// Returns whether `min_data_per_group` prevented some tree from splitting its root.
-    pub fn is_held_back(&self) -> bool {
+    pub fn is_blocked_by_group_size(&self) -> bool {
         self.trees.iter().any(|tree| tree.splits.is_empty() && tree.is_held_back)
     }
 
     /// Returns the number of leaves of all trees.
     pub(super) fn count_leaves(&self) -> usize {
-        self.trees.iter().map(Growing::leaf_count).sum()
+        self.trees.iter().map(TreeGrower::leaf_count).sum()
     }
 
     /// Decides who searches the splits of the next step: the workers of `offer`, or else the coordinator.
-    pub(super) fn place_owners(&mut self, limits: &Limits, features: usize, offer: Option<ExchangeOffer>, has_small_roots: bool) {
+    pub(super) fn place_owners(
+        &mut self,
+        limits: &TreeBatchLimits,
+        features: usize,
+        offer: Option<ExchangeOffer>,
+        has_small_roots: bool,
+    ) {
         let Some(offer) = offer else {
             self.remote = None;
             return;
         };
         self.owners.clear();
         if offer.are_caches_lost || self.remote.as_ref().is_none_or(|remote| remote.partitions() != offer.workers) {
-            self.remote = Some(RemoteOwners::new(offer.workers, ranges(features, limits.range).len() == 1, has_small_roots));
+            self.remote =
+                Some(RemoteOwners::new(offer.workers, feature_ranges(features, limits.range).len() == 1, has_small_roots));
         }
     }
 
@@ -134,66 +141,68 @@ impl Batch {
     }
 
     /// Returns the node queries of the next step, in the order of their histograms.
-    pub(super) fn list_questions(&self, limits: &Limits, features: usize) -> impl Iterator<Item = Question> {
-        let asked = self.window(limits, &self.range(limits, features));
-        self.trees.iter().zip(asked).flat_map(|(tree, count)| (0..count as usize).map(move |at| tree.question(at)))
+    pub(super) fn list_queries(&self, limits: &TreeBatchLimits, features: usize) -> impl Iterator<Item = NodeQuery> {
+        let counts = self.queries_per_tree(limits, &self.range(limits, features));
+        self.trees.iter().zip(counts).flat_map(|(tree, count)| (0..count as usize).map(move |at| tree.node_query(at)))
     }
 
     /// Returns the input of the next step: a histogram request, or a request for leaf sums once all trees are grown.
-    pub fn message(&self, limits: &Limits, features: usize) -> Message {
-        let part = |tree: &Growing, nodes| Part { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
+    pub fn step_input(&self, limits: &TreeBatchLimits, features: usize) -> BoostingStepInput {
+        let part =
+            |tree: &TreeGrower, nodes| PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
         if self.is_grown() {
-            return Message::Leaves(self.trees.iter().map(|tree| part(tree, tree.leaves())).collect());
+            return BoostingStepInput::Leaves(self.trees.iter().map(|tree| part(tree, tree.leaves())).collect());
         }
         let range = self.range(limits, features);
-        let parts = self.asked(limits, features).into_iter().map(|(tree, nodes)| part(tree, nodes));
-        Message::Level { range: [range.start as u32, range.end as u32], parts: parts.collect() }
+        let parts = self.requested_nodes(limits, features).into_iter().map(|(tree, nodes)| part(tree, nodes));
+        BoostingStepInput::Level { range: [range.start as u32, range.end as u32], parts: parts.collect() }
     }
 
     /// Returns the trees and nodes whose histograms are needed next.
-    fn asked(&self, limits: &Limits, features: usize) -> Vec<(&Growing, Vec<u32>)> {
+    fn requested_nodes(&self, limits: &TreeBatchLimits, features: usize) -> Vec<(&TreeGrower, Vec<u32>)> {
         let range = self.range(limits, features);
-        let asked = self.window(limits, &range);
-        let nodes =
-            |tree: &Growing, count: u32| (0..count as usize).flat_map(|at| self.needs(&tree.question(at), &range).0).collect();
-        let trees = self.trees.iter().zip(asked).map(|(tree, count)| (tree, nodes(tree, count)));
+        let counts = self.queries_per_tree(limits, &range);
+        let nodes = |tree: &TreeGrower, count: u32| {
+            (0..count as usize).flat_map(|at| self.required_histograms(&tree.node_query(at), &range).0).collect()
+        };
+        let trees = self.trees.iter().zip(counts).map(|(tree, count)| (tree, nodes(tree, count)));
         trees.filter(|(_, nodes): &(_, Vec<u32>)| !nodes.is_empty()).collect()
     }
 
     /// Returns the features of the next step.
-    pub(super) fn range(&self, limits: &Limits, features: usize) -> Range<usize> {
-        ranges(features, limits.range).into_iter().nth(self.range as usize).unwrap_or(features..features)
+    pub(super) fn range(&self, limits: &TreeBatchLimits, features: usize) -> Range<usize> {
+        feature_ranges(features, limits.range).into_iter().nth(self.range as usize).unwrap_or(features..features)
     }
 
     /// Returns the nodes of a query that need histograms for `range`, and their cost in cells.
-    fn needs(&self, question: &Question, range: &Range<usize>) -> (Vec<u32>, usize) {
-        let all = question.nodes.iter().map(|open| open.node);
+    fn required_histograms(&self, query: &NodeQuery, range: &Range<usize>) -> (Vec<u32>, usize) {
+        let all = query.nodes.iter().map(|open| open.node);
         if let Some(remote) = &self.remote {
-            let route = remote.route(question, range);
+            let route = remote.route(query, range);
             return (all.take(route.nodes).collect(), route.words);
         }
-        let nodes = self.owners.get(self.range as usize).map_or_else(|| all.collect(), |owner| owner.needs(question));
+        let nodes = self.owners.get(self.range as usize).map_or_else(|| all.collect(), |owner| owner.required_histograms(query));
         let cells = nodes.len() * (range.len() * CELLS).max(1);
         (nodes, cells)
     }
 
     /// Returns how many node queries of each tree go into the next step: as many as the cell limit allows, and at least
     /// one in total. Every feature range uses the same queries.
-    fn window(&self, limits: &Limits, range: &Range<usize>) -> Vec<u32> {
+    fn queries_per_tree(&self, limits: &TreeBatchLimits, range: &Range<usize>) -> Vec<u32> {
         if self.range > 0 {
             return self.window.clone();
         }
-        let mut room = limits.cells;
+        let mut remaining_cells = limits.cells;
         let mut first = true;
-        let mut count = |tree: &Growing| {
+        let mut count = |tree: &TreeGrower| {
             let mut count = 0;
-            for at in 0..tree.open() {
-                let (_, cost) = self.needs(&tree.question(at), range);
-                if cost > room && !first {
-                    room = 0;
+            for at in 0..tree.pending_count() {
+                let (_, cost) = self.required_histograms(&tree.node_query(at), range);
+                if cost > remaining_cells && !first {
+                    remaining_cells = 0;
                     break;
                 }
-                room = room.saturating_sub(cost);
+                remaining_cells = remaining_cells.saturating_sub(cost);
                 first = false;
                 count += 1;
             }
@@ -208,88 +217,100 @@ impl Batch {
     ///
     /// # Errors
     /// Returns an error if the histograms do not match the request.
-    pub fn take(&mut self, limits: &Limits, rules: Rules<'_>, histograms: Vec<Histogram>) -> Result<(), LearnError> {
-        self.take_range(limits, rules, histograms)?;
-        while !self.is_grown() && self.asked(limits, rules.bins.features.len()).is_empty() {
-            self.take_range(limits, rules, Vec::new())?;
+    pub fn apply_histograms(
+        &mut self,
+        limits: &TreeBatchLimits,
+        context: SplitContext<'_>,
+        histograms: Vec<Histogram>,
+    ) -> Result<(), LearnError> {
+        self.apply_range(limits, context, histograms)?;
+        while !self.is_grown() && self.requested_nodes(limits, context.bins.features.len()).is_empty() {
+            self.apply_range(limits, context, Vec::new())?;
         }
         Ok(())
     }
 
-    fn take_range(&mut self, limits: &Limits, rules: Rules<'_>, histograms: Vec<Histogram>) -> Result<(), LearnError> {
-        let features = rules.bins.features.len();
-        let all = ranges(features, limits.range);
+    fn apply_range(
+        &mut self,
+        limits: &TreeBatchLimits,
+        context: SplitContext<'_>,
+        histograms: Vec<Histogram>,
+    ) -> Result<(), LearnError> {
+        let features = context.bins.features.len();
+        let all = feature_ranges(features, limits.range);
         let range = self.range(limits, features);
-        let asked = self.window(limits, &range);
+        let counts = self.queries_per_tree(limits, &range);
         if self.owners.is_empty() {
-            self.owners = all.iter().cloned().map(Owner::new).collect();
+            self.owners = all.iter().cloned().map(FeatureRangeOwner::new).collect();
         }
         let Some(owner) = self.owners.get_mut(self.range as usize) else {
             return Err(LearnError::Data("the feature range of a histogram step is out of bounds".into()));
         };
-        let wrong = || LearnError::Data("the histograms do not match the nodes that the step requested".into());
+        let mismatch = || LearnError::Data("the histograms do not match the nodes that the step requested".into());
         if histograms.iter().any(|h| h.features() != range.len()) {
-            return Err(wrong());
+            return Err(mismatch());
         }
         let mut histograms = histograms.into_iter();
-        let (mut questions, mut trees) = (Vec::new(), Vec::new());
-        for (index, (tree, &count)) in self.trees.iter().zip(&asked).enumerate() {
+        let (mut queries, mut trees) = (Vec::new(), Vec::new());
+        for (index, (tree, &count)) in self.trees.iter().zip(&counts).enumerate() {
             for at in 0..count as usize {
-                let question = tree.question(at);
-                let needed = owner.needs(&question).len() * rules.settings.together;
-                let own: Vec<Histogram> = histograms.by_ref().take(needed).collect();
-                if own.len() != needed {
-                    return Err(wrong());
+                let query = tree.node_query(at);
+                let needed = owner.required_histograms(&query).len() * context.settings.classes_per_tree;
+                let node_histograms: Vec<Histogram> = histograms.by_ref().take(needed).collect();
+                if node_histograms.len() != needed {
+                    return Err(mismatch());
                 }
-                questions.push((question, own));
+                queries.push((query, node_histograms));
                 trees.push(index);
             }
         }
         if histograms.next().is_some() {
-            return Err(wrong());
+            return Err(mismatch());
         }
-        for (index, answers) in trees.into_iter().zip(owner.answer_all(rules, questions)) {
-            self.trees[index].hear(answers);
+        for (index, results) in trees.into_iter().zip(owner.evaluate_all(context, queries)) {
+            self.trees[index].record_results(results);
         }
-        self.close(limits, rules, asked);
+        self.finish_range(limits, context, counts);
         Ok(())
     }
 
     /// Applies the results of remote owners, in place of [`TreeBatch::apply_histograms`].
-    pub(super) fn take_answers(
+    pub(super) fn apply_remote_results(
         &mut self,
-        limits: &Limits,
-        rules: Rules<'_>,
-        results: Vec<OwnerAnswers>,
+        limits: &TreeBatchLimits,
+        context: SplitContext<'_>,
+        results: Vec<OwnerSplitResults>,
     ) -> Result<(), LearnError> {
-        let range = self.range(limits, rules.bins.features.len());
-        let asked = self.window(limits, &range);
+        let range = self.range(limits, context.bins.features.len());
+        let counts = self.queries_per_tree(limits, &range);
         let unexpected = || LearnError::Data("received split results for trees that were not requested".into());
         let remote = self.remote.as_mut().ok_or_else(unexpected)?;
-        for OwnerAnswers { tree, placement, answers } in results {
-            answers.iter().for_each(|answer| remote.record(tree, &range, placement, answer, rules.settings.together == 1));
-            self.trees.iter_mut().find(|growing| growing.tree == tree).ok_or_else(unexpected)?.hear(answers);
+        for OwnerSplitResults { tree, placement, answers } in results {
+            answers
+                .iter()
+                .for_each(|answer| remote.record(tree, &range, placement, answer, context.settings.classes_per_tree == 1));
+            self.trees.iter_mut().find(|growing| growing.tree == tree).ok_or_else(unexpected)?.record_results(answers);
         }
-        self.close(limits, rules, asked);
+        self.finish_range(limits, context, counts);
         Ok(())
     }
 
     /// Advances to the next feature range. After the last one, completes the node queries and trims the histogram
     /// caches.
-    fn close(&mut self, limits: &Limits, rules: Rules<'_>, asked: Vec<u32>) {
-        if self.range as usize + 1 < ranges(rules.bins.features.len(), limits.range).len() {
-            (self.range, self.window) = (self.range + 1, asked);
+    fn finish_range(&mut self, limits: &TreeBatchLimits, context: SplitContext<'_>, counts: Vec<u32>) {
+        if self.range as usize + 1 < feature_ranges(context.bins.features.len(), limits.range).len() {
+            (self.range, self.window) = (self.range + 1, counts);
             return;
         }
-        for (tree, count) in self.trees.iter_mut().zip(asked) {
+        for (tree, count) in self.trees.iter_mut().zip(counts) {
             if count > 0 {
-                tree.close(rules, &mut self.owners, count as usize);
+                tree.complete_queries(context, &mut self.owners, count as usize);
             }
         }
-        self.owners.iter_mut().fold(limits.kept, |room, owner| owner.shrink(room));
+        self.owners.iter_mut().fold(limits.cached_cells, |budget, owner| owner.shrink(budget));
         if let Some(remote) = &mut self.remote {
             let parents = self.trees.iter().flat_map(|tree| tree.list_possible_parents().map(move |node| (tree.tree, node)));
-            remote.retain(&parents.collect(), limits.kept);
+            remote.retain(&parents.collect(), limits.cached_cells);
         }
         (self.range, self.window) = (0, Vec::new());
     }
@@ -300,21 +321,27 @@ impl Batch {
     ///
     /// # Errors
     /// Returns an error unless there is one sum per leaf, or per leaf and class for multiclass trees.
-    pub fn finish(&self, settings: &Settings, base: &[f64], unit: f64, sums: &[LeafSum]) -> Result<Vec<Grown>, LearnError> {
-        let leaves = self.count_leaves() * settings.together;
+    pub fn finish(
+        &self,
+        settings: &TreeSettings,
+        base: &[f64],
+        weight_scale: f64,
+        sums: &[LeafSum],
+    ) -> Result<Vec<BinnedTree>, LearnError> {
+        let leaves = self.count_leaves() * settings.classes_per_tree;
         if leaves != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {leaves} leaves", sums.len())));
         }
         let mut rest = sums;
-        let mut finish = |tree: &Growing| {
-            let (own, others) = rest.split_at(tree.leaf_count() * settings.together);
+        let mut finish = |tree: &TreeGrower| {
+            let (tree_sums, others) = rest.split_at(tree.leaf_count() * settings.classes_per_tree);
             rest = others;
-            match settings.together {
-                1 => Ok(vec![tree.finish(settings, unit, own)?]),
-                _ => tree.finish_classes(base, unit, own),
+            match settings.classes_per_tree {
+                1 => Ok(vec![tree.finish(settings, weight_scale, tree_sums)?]),
+                _ => tree.finish_classes(base, weight_scale, tree_sums),
             }
         };
-        let trees: Vec<Vec<Grown>> = self.trees.iter().map(&mut finish).collect::<Result<_, LearnError>>()?;
+        let trees: Vec<Vec<BinnedTree>> = self.trees.iter().map(&mut finish).collect::<Result<_, LearnError>>()?;
         Ok(trees.into_iter().flatten().collect())
     }
 }

@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::kernels::level::Kernel;
-use crate::kernels::{Level, Vector};
-use crate::shard::Column;
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{SimdLevel, SimdVector};
+use crate::shard::EncodedColumn;
 
 use super::CELLS;
 use super::sparse::columns::SparseColumns;
@@ -21,7 +21,7 @@ const LANES: usize = 16;
 /// There is one bin column per feature, in schema order. They are followed by extra columns for categorical features
 /// that have more categories than one column has bins.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Bins {
+pub struct BinMappers {
     /// The bins of each column.
     pub features: Vec<FeatureBins>,
     /// The feature that each extra column belongs to, in ascending order.
@@ -30,9 +30,9 @@ pub struct Bins {
     pub sparse: Option<SparseColumns>,
 }
 
-impl Bins {
+impl BinMappers {
     /// Returns the number of original features, not counting extra columns.
-    pub fn sources(&self) -> usize {
+    pub fn source_count(&self) -> usize {
         self.features.len() - self.more.len()
     }
 
@@ -41,16 +41,16 @@ impl Bins {
         if let Some(sparse) = &self.sparse {
             return sparse.slots[column as usize];
         }
-        let more = (column as usize).checked_sub(self.sources()).and_then(|at| self.more.get(at));
-        more.copied().unwrap_or(column)
+        let extra = (column as usize).checked_sub(self.source_count()).and_then(|at| self.more.get(at));
+        extra.copied().unwrap_or(column)
     }
 
     /// Returns the columns of the given sorted features, including their extra columns, in ascending order.
     pub fn columns_of(&self, features: Vec<u32>) -> Vec<u32> {
-        let first = self.sources() as u32;
-        let more = self.more.iter().zip(first..).filter(|(source, _)| features.binary_search(source).is_ok());
-        let more: Vec<u32> = more.map(|(_, column)| column).collect();
-        [features, more].concat()
+        let first = self.source_count() as u32;
+        let extra = self.more.iter().zip(first..).filter(|(source, _)| features.binary_search(source).is_ok());
+        let extra: Vec<u32> = extra.map(|(_, column)| column).collect();
+        [features, extra].concat()
     }
 }
 
@@ -78,11 +78,11 @@ pub enum FeatureBins {
 impl FeatureBins {
     /// Creates numeric bins from edges alone. The center of an inner bin is its midpoint, and that of an outer bin is
     /// its edge.
-    pub fn between(edges: Vec<f64>) -> Self {
+    pub fn from_edges(edges: Vec<f64>) -> Self {
         let end = |edge: Option<&f64>| edge.copied().unwrap_or_default();
         let inner = edges.windows(2).map(|pair| (pair[0] + pair[1]) * 0.5);
-        let places = std::iter::once(end(edges.first())).chain(inner).chain(edges.last().copied());
-        Self::Numeric { places: places.collect(), edges }
+        let centers = std::iter::once(end(edges.first())).chain(inner).chain(edges.last().copied());
+        Self::Numeric { places: centers.collect(), edges }
     }
 
     /// Returns the number of bins, excluding the missing-value bin.
@@ -94,7 +94,7 @@ impl FeatureBins {
     }
 
     /// Returns the bin for missing values.
-    pub fn missing(&self) -> u8 {
+    pub fn missing_bin(&self) -> u8 {
         self.count() as u8
     }
 
@@ -118,15 +118,15 @@ pub fn round_up(x: f64) -> f32 {
 
 /// Clamps `x` to the finite range of `f32`, like [`round_up`]. NaN is preserved.
 #[inline(always)]
-pub fn within(x: f64) -> f64 {
-    let (least, most) = (f64::from(f32::MIN), f64::from(f32::MAX));
+pub fn clamp_to_f32_range(x: f64) -> f64 {
+    let (min, max) = (f64::from(f32::MIN), f64::from(f32::MAX));
     // Both comparisons are false for NaN.
-    let x = if x > most { most } else { x };
-    if x < least { least } else { x }
+    let x = if x > max { max } else { x };
+    if x < min { min } else { x }
 }
 
 /// Returns whether `x` is exactly representable as `f32`.
-pub fn is_narrow(x: f64) -> bool {
+pub fn is_exact_f32(x: f64) -> bool {
     f64::from(x as f32) == x
 }
 
@@ -147,28 +147,28 @@ pub fn value_of(key: u32) -> f32 {
 ///
 /// # Errors
 /// Returns an error if the column is too short or its type does not match the bins.
-pub fn bin_column(level: Level, feature: &FeatureBins, column: &Column, out: &mut [u8]) -> Result<(), LearnError> {
+pub fn bin_column(level: SimdLevel, feature: &FeatureBins, column: &EncodedColumn, out: &mut [u8]) -> Result<(), LearnError> {
     bin_rows(level, feature, column, 0, out)
 }
 
 /// Like [`bin_column`], but starts at row `first`.
 pub(super) fn bin_rows(
-    level: Level,
+    level: SimdLevel,
     feature: &FeatureBins,
-    column: &Column,
+    column: &EncodedColumn,
     first: usize,
     out: &mut [u8],
 ) -> Result<(), LearnError> {
     let end = first + out.len();
     match (feature, column) {
-        (FeatureBins::Numeric { edges, .. }, Column::F32(x)) if x.len() >= end => {
-            numbers(level, edges, &x[first..end], f64::from, out);
+        (FeatureBins::Numeric { edges, .. }, EncodedColumn::F32(x)) if x.len() >= end => {
+            bin_numeric(level, edges, &x[first..end], f64::from, out);
         }
-        (FeatureBins::Numeric { edges, .. }, Column::F64(x)) if x.len() >= end => {
-            numbers(level, edges, &x[first..end], |x| x, out);
+        (FeatureBins::Numeric { edges, .. }, EncodedColumn::F64(x)) if x.len() >= end => {
+            bin_numeric(level, edges, &x[first..end], |x| x, out);
         }
-        (FeatureBins::Categories { bins, .. }, Column::Code(codes)) if codes.len() >= end => {
-            let missing = feature.missing();
+        (FeatureBins::Categories { bins, .. }, EncodedColumn::Code(codes)) if codes.len() >= end => {
+            let missing = feature.missing_bin();
             for (o, &code) in out.iter_mut().zip(&codes[first..]) {
                 *o = bins.get(code as usize).copied().unwrap_or(missing);
             }
@@ -179,24 +179,24 @@ pub(super) fn bin_rows(
 }
 
 /// Bins numeric values. It compares in `f32` if all edges are exactly representable, and in `f64` otherwise.
-fn numbers<T: Copy + Default>(level: Level, edges: &[f64], values: &[T], wide: impl Fn(T) -> f64, out: &mut [u8]) {
-    if edges.iter().all(|&edge| is_narrow(edge)) {
+fn bin_numeric<T: Copy + Default>(level: SimdLevel, edges: &[f64], values: &[T], widen: impl Fn(T) -> f64, out: &mut [u8]) {
+    if edges.iter().all(|&edge| is_exact_f32(edge)) {
         let edges: Vec<f32> = edges.iter().map(|&edge| edge as f32).collect();
-        level.run(Numbers { edges: &edges, values, of: |x| round_up(wide(x)), out });
+        level.run(BinningKernel { edges: &edges, values, convert: |x| round_up(widen(x)), out });
     } else {
-        level.run(Numbers { edges, values, of: |x| within(wide(x)), out });
+        level.run(BinningKernel { edges, values, convert: |x| clamp_to_f32_range(widen(x)), out });
     }
 }
 
 /// The type in which values are compared with bin edges.
-trait Real: Copy + Default + PartialOrd {
+trait EdgeFloat: Copy + Default + PartialOrd {
     /// Positive infinity, which pads the edge table.
-    const TOP: Self;
+    const PADDING: Self;
     fn is_missing(self) -> bool;
 }
 
-impl Real for f32 {
-    const TOP: Self = f32::INFINITY;
+impl EdgeFloat for f32 {
+    const PADDING: Self = f32::INFINITY;
 
     #[inline(always)]
     fn is_missing(self) -> bool {
@@ -204,8 +204,8 @@ impl Real for f32 {
     }
 }
 
-impl Real for f64 {
-    const TOP: Self = f64::INFINITY;
+impl EdgeFloat for f64 {
+    const PADDING: Self = f64::INFINITY;
 
     #[inline(always)]
     fn is_missing(self) -> bool {
@@ -213,30 +213,30 @@ impl Real for f64 {
     }
 }
 
-struct Numbers<'a, E, T, F> {
+struct BinningKernel<'a, E, T, F> {
     edges: &'a [E],
     values: &'a [T],
-    of: F,
+    convert: F,
     out: &'a mut [u8],
 }
 
-impl<E: Real, T: Copy + Default, F: Fn(T) -> E> Kernel for Numbers<'_, E, T, F> {
+impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKernel<'_, E, T, F> {
     type Output = ();
 
     #[inline(always)]
-    fn run<V: Vector>(self) {
-        let mut edges = [E::TOP; CELLS];
+    fn run<V: SimdVector>(self) {
+        let mut edges = [E::PADDING; CELLS];
         edges[..self.edges.len()].copy_from_slice(self.edges);
         let missing = self.edges.len() as u8 + 1;
         let (values, tail) = self.values.as_chunks::<LANES>();
         let (out, out_tail) = self.out.as_chunks_mut::<LANES>();
         for (values, out) in values.iter().zip(out) {
-            block(&edges, missing, values, &self.of, out);
+            bin_block(&edges, missing, values, &self.convert, out);
         }
         if !tail.is_empty() {
             let (mut values, mut out) = ([T::default(); LANES], [0; LANES]);
             values[..tail.len()].copy_from_slice(tail);
-            block(&edges, missing, &values, &self.of, &mut out);
+            bin_block(&edges, missing, &values, &self.convert, &mut out);
             out_tail.copy_from_slice(&out[..tail.len()]);
         }
     }
@@ -244,10 +244,16 @@ impl<E: Real, T: Copy + Default, F: Fn(T) -> E> Kernel for Numbers<'_, E, T, F> 
 
 /// Bins 16 values at once, with a branchless binary search of eight steps.
 #[inline(always)]
-fn block<E: Real, T: Copy>(edges: &[E; CELLS], missing: u8, values: &[T; LANES], of: impl Fn(T) -> E, out: &mut [u8; LANES]) {
+fn bin_block<E: EdgeFloat, T: Copy>(
+    edges: &[E; CELLS],
+    missing: u8,
+    values: &[T; LANES],
+    convert: impl Fn(T) -> E,
+    out: &mut [u8; LANES],
+) {
     let mut x = [E::default(); LANES];
     for l in 0..LANES {
-        x[l] = of(values[l]);
+        x[l] = convert(values[l]);
     }
     let mut at = [0u32; LANES];
     let mut half = CELLS as u32 / 2;
@@ -269,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_keep_order_and_round_up_never_lies() {
+    fn keys_and_round_up_preserve_order() {
         let values = [f32::MIN, -3.5, -1e-40, 0.0, 1e-40, 1.0, 1.000_000_1, f32::MAX];
         for pair in values.windows(2) {
             assert!(key_of(pair[0]) < key_of(pair[1]), "{pair:?}");
@@ -287,11 +293,11 @@ mod tests {
     }
 
     #[test]
-    fn a_bin_counts_the_edges_below() {
+    fn bin_is_the_number_of_edges_below() {
         // Test edges that are representable as `f32` and edges that are not.
-        for (count, more) in [0, 1, 7, 128, 254].into_iter().flat_map(|count| [(count, 0.0), (count, 1e-12)]) {
-            let edges: Vec<f64> = (0..count).map(|i| f64::from(i as f32 * 0.5 - 3.0) + more).collect();
-            let feature = FeatureBins::between(edges.clone());
+        for (count, shift) in [0, 1, 7, 128, 254].into_iter().flat_map(|count| [(count, 0.0), (count, 1e-12)]) {
+            let edges: Vec<f64> = (0..count).map(|i| f64::from(i as f32 * 0.5 - 3.0) + shift).collect();
+            let feature = FeatureBins::from_edges(edges.clone());
             let values: Vec<f64> = (0..1_037)
                 .map(|i| match i % 97 {
                     0 => f64::NAN,
@@ -302,8 +308,8 @@ mod tests {
                 })
                 .collect();
             let narrow: Vec<f32> = values.iter().map(|&x| x as f32).collect();
-            for level in Level::available() {
-                for column in [Column::F64(values.clone().into()), Column::F32(narrow.clone().into())] {
+            for level in SimdLevel::available() {
+                for column in [EncodedColumn::F64(values.clone().into()), EncodedColumn::F32(narrow.clone().into())] {
                     let mut out = vec![0; values.len()];
                     bin_column(level, &feature, &column, &mut out).unwrap();
                     for (i, &bin) in out.iter().enumerate() {

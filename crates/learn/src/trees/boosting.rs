@@ -5,60 +5,60 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{Algorithm, Exchange, LearnError, Progress, Report, merge_into};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, ProgressMetric, merge_into};
 use crate::algorithms::scaling::ClassWeight;
-use crate::kernels::Level;
+use crate::kernels::SimdLevel;
 use crate::model::Model;
 use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::shard::{EncodedShard, Schema, Segment};
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
 
 use super::CELLS;
-use super::batch::Batch;
-use super::bins::{Bins, FeatureBins};
-use super::grown::{Grown, Split};
+use super::batch::TreeBatch;
+use super::bin_sample::threshold;
+use super::binned_tree::{BinnedSplit, BinnedTree};
+use super::bins::{BinMappers, FeatureBins};
+use super::dataset_statistics::TreeDatasetStatistics;
+use super::feature_partitions::histogram_features;
 use super::histogram::Histogram;
-use super::local::{Context, Local};
 use super::model::TreeModel;
-use super::objective::Objective;
-use super::params::{Regularization, Settings};
-use super::partial::{LeafSum, Partial};
-use super::ranges::histogram_features;
-use super::renewal::{Counts, Search, Sought};
-use super::renewing::Renewing;
-use super::sample::threshold;
-use super::split::Scale;
-use super::survey::Survey;
+use super::objective::TreeObjective;
+use super::params::{SplitRegularization, TreeSettings};
+use super::partial::{LeafSum, TreePartial};
+use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
+use super::quantile_steps::LeafRenewal;
+use super::shard_state::{TreeShardState, TreeStepContext};
+use super::split::GradientScale;
 
 /// The configuration of a boosting or forest fit.
 #[derive(Debug, Clone)]
-pub struct Boosting {
+pub struct TreeBoosting {
     /// The tree hyperparameters.
-    pub settings: Settings,
+    pub settings: TreeSettings,
     /// The objective function.
-    pub objective: Objective,
+    pub objective: TreeObjective,
     /// The class weights.
     pub class_weight: ClassWeight,
     /// The SIMD instruction set.
-    pub level: Level,
+    pub level: SimdLevel,
     /// The schema of the encoded shards.
-    pub schema: Schema,
+    pub schema: EncodedSchema,
 }
 
 /// A broadcast variable: data that never changes once computed, and that each worker fetches once.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Chapter {
+pub enum BoostingBroadcast {
     /// The bins and base scores.
-    Begin(Begin),
+    Begin(BoostingInit),
     /// A finished tree.
-    Tree(Grown),
+    Tree(BinnedTree),
 }
 
 /// The initialization that all trees share: bins, base scores and class weights.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Begin {
+pub struct BoostingInit {
     /// The bins of all features.
-    pub bins: Bins,
+    pub bins: BinMappers,
     /// The base score (initial prediction) of each output.
     pub base: Vec<f64>,
     /// The factor by which each class's sample weights are multiplied.
@@ -67,20 +67,20 @@ pub struct Begin {
     pub weight_unit: f64,
 }
 
-impl Begin {
+impl BoostingInit {
     /// Returns a function that gives each row's sample weight times its class weight, or `None` if all weights are 1.
-    pub fn weight_of<'a>(&'a self, shard: &'a EncodedShard) -> Option<impl Fn(usize) -> f64 + 'a> {
+    pub fn row_weights<'a>(&'a self, shard: &'a EncodedShard) -> Option<impl Fn(usize) -> f64 + 'a> {
         let (weights, factors) = (shard.weight.as_ref(), self.class_weight.as_ref());
         let class = |row: usize| shard.target.as_ref().map_or(0, |target| target[row] as usize);
         let factor = move |row: usize| factors.and_then(|factors| factors.get(class(row))).copied().unwrap_or(1.0);
-        let of = move |row: usize| weights.map_or(1.0, |weights| weights[row]) * factor(row);
-        (weights.is_some() || factors.is_some()).then_some(of)
+        let weight = move |row: usize| weights.map_or(1.0, |weights| weights[row]) * factor(row);
+        (weights.is_some() || factors.is_some()).then_some(weight)
     }
 }
 
 /// The weighted mean losses after a boosting round.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Losses {
+pub struct RoundLosses {
     /// The training loss.
     pub train: f64,
     /// The validation loss, if there are validation rows.
@@ -89,34 +89,34 @@ pub struct Losses {
 
 /// The coordinator's training state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct State {
+pub struct BoostingState {
     /// The dataset statistics, once the first pass is complete.
-    pub(super) survey: Option<Survey>,
+    pub(super) survey: Option<TreeDatasetStatistics>,
     /// The search for the target quantile that becomes the base score, while it is in progress.
-    pub(super) search: Option<Search>,
+    pub(super) search: Option<QuantileSearch>,
     /// The target quantile to use as the base score.
     pub(super) quantile: Option<f64>,
     /// The bins of the numeric features that have been sampled so far.
     pub(super) numbers: Vec<FeatureBins>,
     /// The bins and base scores, once initialization is complete.
-    pub(super) begin: Option<Begin>,
+    pub(super) begin: Option<BoostingInit>,
     /// The finished trees, one per output and round.
-    pub(super) trees: Vec<Grown>,
+    pub(super) trees: Vec<BinnedTree>,
     /// The losses after 0, 1, 2, ... rounds.
-    pub(super) losses: Vec<Losses>,
+    pub(super) losses: Vec<RoundLosses>,
     /// The gradient quantization scale of each output.
-    pub(super) scales: Vec<Scale>,
+    pub(super) scales: Vec<GradientScale>,
     /// The batch of trees that is being grown.
-    pub(super) growing: Option<Batch>,
+    pub(super) growing: Option<TreeBatch>,
     /// The trees of `growing` while their leaf quantiles are computed, for quantile objectives.
-    pub(super) renewing: Option<Renewing>,
+    pub(super) renewing: Option<LeafRenewal>,
     /// Whether `min_data_per_group` prevented the last round from splitting.
     pub(super) is_held_back: bool,
 }
 
 /// The step input, sent to every shard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Message {
+pub enum BoostingStepInput {
     /// Compute the dataset statistics.
     Survey,
     /// Sample the values of some columns for binning.
@@ -136,25 +136,25 @@ pub enum Message {
         /// The half-open range of features.
         range: [u32; 2],
         /// The trees, each with the nodes whose histograms are requested.
-        parts: Vec<Part>,
+        parts: Vec<PartialTree>,
     },
     /// Compute the exact leaf sums of fully grown trees.
-    Leaves(Vec<Part>),
+    Leaves(Vec<PartialTree>),
     /// Count the targets for one pass of the quantile search for the base score.
-    Targets(Sought),
+    Targets(QuantilePass),
     /// Count each leaf's residuals for one pass of the quantile search, tree by tree.
-    Residuals(Vec<Part>, Sought),
+    Residuals(Vec<PartialTree>, QuantilePass),
 }
 
 /// A tree that is being grown, and the nodes that a step requests from it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Part {
+pub struct PartialTree {
     /// The tree index.
     pub tree: u32,
     /// The gradient quantization scale.
-    pub scale: Scale,
+    pub scale: GradientScale,
     /// The splits applied so far.
-    pub splits: Vec<Split>,
+    pub splits: Vec<BinnedSplit>,
     /// The requested nodes.
     pub nodes: Vec<u32>,
 }
@@ -166,7 +166,7 @@ pub struct FittedTrees {
     pub model: Model,
     /// The number of boosting rounds in the model. Each has one tree, or one per class.
     pub iterations: u32,
-    /// `true` unless training was pruned by `give_up_above`. The number of trees is a parameter, so there is no
+    /// `true` unless training was pruned by `prune_above`. The number of trees is a parameter, so there is no
     /// convergence test.
     pub converged: bool,
     /// Weighted mean loss of the training rows.
@@ -179,96 +179,110 @@ pub struct FittedTrees {
     pub validation_loss: Vec<f64>,
 }
 
-impl Algorithm for Boosting {
-    type State = State;
-    type Message = Message;
-    type Chapter = Chapter;
-    type Local = Local;
-    type Partial = Partial;
+impl DistributedAlgorithm for TreeBoosting {
+    type State = BoostingState;
+    type StepInput = BoostingStepInput;
+    type BroadcastVariable = BoostingBroadcast;
+    type ShardState = TreeShardState;
+    type Partial = TreePartial;
     type Output = FittedTrees;
 
-    fn start(&self) -> Result<State, LearnError> {
-        Ok(State::default())
+    fn start(&self) -> Result<BoostingState, LearnError> {
+        Ok(BoostingState::default())
     }
 
-    fn exchange(&self) -> Exchange {
-        Exchange::Sum
+    fn merge_strategy(&self) -> MergeStrategy {
+        MergeStrategy::Sum
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
     }
 
-    fn message(&self, state: &State) -> Message {
-        let Some(survey) = &state.survey else { return Message::Survey };
+    fn step_input(&self, state: &BoostingState) -> BoostingStepInput {
+        let Some(stats) = &state.survey else { return BoostingStepInput::Survey };
         if let Some(search) = &state.search {
-            return Message::Targets(search.sought().clone());
+            return BoostingStepInput::Targets(search.next_pass().clone());
         }
         if state.begin.is_none() {
-            return Message::Sample { columns: self.next_columns(state), threshold: threshold(survey.rows) };
+            return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
         }
         let columns = state.begin.as_ref().map_or(0, |begin| begin.bins.features.len());
         match &state.growing {
-            None => Message::Slopes { trees: state.trees.len() as u32 },
-            Some(batch) => match (batch.message(&self.settings.limits, columns), &state.renewing) {
-                (Message::Leaves(parts), Some(renewing)) => Message::Residuals(parts, renewing.sought().clone()),
+            None => BoostingStepInput::Slopes { trees: state.trees.len() as u32 },
+            Some(batch) => match (batch.step_input(&self.settings.limits, columns), &state.renewing) {
+                (BoostingStepInput::Leaves(parts), Some(renewing)) => {
+                    BoostingStepInput::Residuals(parts, renewing.next_pass().clone())
+                }
                 (message, _) => message,
             },
         }
     }
 
-    fn chapter(&self, state: &State, index: usize) -> Option<Chapter> {
+    fn broadcast_variable(&self, state: &BoostingState, index: usize) -> Option<BoostingBroadcast> {
         match index.checked_sub(1) {
-            None => state.begin.clone().map(Chapter::Begin),
-            Some(tree) => state.trees.get(tree).cloned().map(Chapter::Tree),
+            None => state.begin.clone().map(BoostingBroadcast::Begin),
+            Some(tree) => state.trees.get(tree).cloned().map(BoostingBroadcast::Tree),
         }
     }
 
-    fn advance(&self, message: &Message, chapters: &[Chapter], shard: &EncodedShard, local: &mut Local) {
-        if shard.range(Segment::Validation).end == 0 {
+    fn advance_shard_state(
+        &self,
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        local: &mut TreeShardState,
+    ) {
+        if shard.range(DataSplit::Validation).end == 0 {
             return;
         }
         let context = self.context(chapters);
         let advanced = match message {
-            Message::Survey | Message::Sample { .. } | Message::Targets(_) => Ok(()),
-            Message::Slopes { trees } => local.advance_to_slopes(context, shard, *trees as usize),
-            Message::Level { parts, .. } | Message::Leaves(parts) | Message::Residuals(parts, _) => {
-                local.advance_to_splits(context, shard, parts)
-            }
+            BoostingStepInput::Survey | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
+            BoostingStepInput::Slopes { trees } => local.advance_to_gradients(context, shard, *trees as usize),
+            BoostingStepInput::Level { parts, .. }
+            | BoostingStepInput::Leaves(parts)
+            | BoostingStepInput::Residuals(parts, _) => local.advance_to_splits(context, shard, parts),
         };
         local.fault = advanced.err().map(|e| e.to_string());
     }
 
-    fn reads_columns(&self, message: &Message, local: &Local) -> bool {
-        matches!(message, Message::Survey | Message::Sample { .. }) || !local.is_ready()
+    fn reads_columns(&self, message: &BoostingStepInput, local: &TreeShardState) -> bool {
+        matches!(message, BoostingStepInput::Survey | BoostingStepInput::Sample { .. }) || !local.is_ready()
     }
 
-    fn local_bytes(&self, local: &Local) -> usize {
+    fn shard_state_bytes(&self, local: &TreeShardState) -> usize {
         local.bytes()
     }
 
-    fn save_local<'l>(&self, local: &'l Local) -> Option<Vec<StateSection<'l>>> {
+    fn save_shard_state<'l>(&self, local: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
         local.save()
     }
 
-    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Local, LearnError> {
-        Local::load(sections)
+    fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<TreeShardState, LearnError> {
+        TreeShardState::load(sections)
     }
 
-    fn sum_bytes(&self, message: &Message) -> usize {
+    fn estimate_total_bytes(&self, message: &BoostingStepInput) -> usize {
         match message {
-            Message::Level { range: [first, end], parts } => {
+            BoostingStepInput::Level { range: [first, end], parts } => {
                 let nodes: usize = parts.iter().map(|part| part.nodes.len()).sum();
                 let features = (end - first) as usize;
                 // A step for remote owners can have more nodes than the limit allows as cells, because most are kept as rows.
                 let nodes = nodes.min((self.settings.limits.cells / (features * CELLS).max(1)).max(2));
-                nodes * self.settings.together * Histogram::most_bytes(features)
+                nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
             }
             _ => 0,
         }
     }
 
-    fn partial(&self, message: &Message, chapters: &[Chapter], shard: &EncodedShard, local: &Local) -> Option<Partial> {
+    fn partial(
+        &self,
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        local: &TreeShardState,
+    ) -> Option<TreePartial> {
         let mut total = None;
         self.accumulate(message, chapters, shard, local, &mut total);
         total
@@ -276,47 +290,51 @@ impl Algorithm for Boosting {
 
     fn accumulate(
         &self,
-        message: &Message,
-        chapters: &[Chapter],
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &Local,
-        total: &mut Option<Partial>,
+        local: &TreeShardState,
+        total: &mut Option<TreePartial>,
     ) {
-        if shard.range(Segment::Validation).end == 0 {
+        if shard.range(DataSplit::Validation).end == 0 {
             return;
         }
-        match self.add(message, chapters, shard, local, total) {
+        match self.add_shard(message, chapters, shard, local, total) {
             Ok(None) => {}
             Ok(Some(partial)) => merge_into(total, partial),
-            Err(e) => merge_into(total, Partial::Fault(e.to_string())),
+            Err(e) => merge_into(total, TreePartial::Fault(e.to_string())),
         }
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut BoostingState, total: Option<TreePartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
-            Some(Partial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(Partial::Survey(survey)) if state.survey.is_none() => self.take_survey(state, survey),
-            Some(Partial::Sample(keys)) if state.survey.is_some() && state.begin.is_none() => self.take_sample(state, keys),
-            Some(Partial::Slopes(extent)) if state.begin.is_some() && state.growing.is_none() => self.take_slopes(state, &extent),
-            Some(Partial::Level(histograms)) if state.growing.is_some() => self.take_level(state, histograms),
-            Some(Partial::Leaves(sums)) if state.growing.is_some() && state.renewing.is_none() => self.take_leaves(state, &sums),
-            Some(Partial::Counts(counts)) if state.renewing.is_some() => self.take_residuals(state, &counts),
-            Some(Partial::Counts(counts)) if state.search.is_some() => self.take_targets(state, &counts),
+            Some(TreePartial::Fault(fault)) => Err(LearnError::Data(fault)),
+            Some(TreePartial::Survey(stats)) if state.survey.is_none() => self.apply_statistics(state, stats),
+            Some(TreePartial::Sample(keys)) if state.survey.is_some() && state.begin.is_none() => self.apply_sample(state, keys),
+            Some(TreePartial::Slopes(gradient_stats)) if state.begin.is_some() && state.growing.is_none() => {
+                self.apply_gradient_statistics(state, &gradient_stats)
+            }
+            Some(TreePartial::Level(histograms)) if state.growing.is_some() => self.apply_histograms(state, histograms),
+            Some(TreePartial::Leaves(sums)) if state.growing.is_some() && state.renewing.is_none() => {
+                self.apply_leaf_sums(state, &sums)
+            }
+            Some(TreePartial::Counts(counts)) if state.renewing.is_some() => self.apply_residual_counts(state, &counts),
+            Some(TreePartial::Counts(counts)) if state.search.is_some() => self.apply_target_counts(state, &counts),
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
-    fn report(&self, state: &State) -> Vec<Report> {
+    fn report(&self, state: &BoostingState) -> Vec<ProgressMetric> {
         let Some(last) = state.losses.last() else { return Vec::new() };
-        let mut out = vec![Report { name: "trees".into(), value: (state.losses.len() - 1) as f64 }];
-        out.push(Report { name: "loss".into(), value: last.train });
-        out.extend(last.validation.map(|value| Report { name: "validation_loss".into(), value }));
+        let mut out = vec![ProgressMetric { name: "trees".into(), value: (state.losses.len() - 1) as f64 }];
+        out.push(ProgressMetric { name: "loss".into(), value: last.train });
+        out.extend(last.validation.map(|value| ProgressMetric { name: "validation_loss".into(), value }));
         out
     }
 
-    fn finish(&self, state: State) -> Result<FittedTrees, LearnError> {
-        let Some(begin) = &state.begin else { return Err(LearnError::Data("training has not started".into())) };
+    fn finish(&self, state: BoostingState) -> Result<FittedTrees, LearnError> {
+        let Some(init) = &state.begin else { return Err(LearnError::Data("training has not started".into())) };
         let outputs = self.objective.outputs();
         let count = match self.settings.early_stopping {
             Some(_) => best_iteration(&state.losses),
@@ -324,8 +342,8 @@ impl Algorithm for Boosting {
         };
         let Some(losses) = state.losses.get(count) else { return Err(LearnError::Data("training has not finished".into())) };
         let factor = if self.settings.forest { 1.0 / count.max(1) as f64 } else { 1.0 };
-        let model = TreeModel::new(self.objective, begin, &state.trees[..count * outputs], factor)?;
-        let model = self.weighed(model).after(self.settings.earlier.as_deref());
+        let model = TreeModel::new(self.objective, init, &state.trees[..count * outputs], factor)?;
+        let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = self.warnings(&state, count);
         let (model, loss) = (Model::Trees(model), losses.train);
@@ -333,75 +351,85 @@ impl Algorithm for Boosting {
         let losses = || (0..state.losses.len()).filter(measured).map(|i| state.losses[i]);
         let train_loss = losses().map(|l| l.train).collect();
         let validation_loss = losses().filter_map(|l| l.validation).collect();
-        Ok(FittedTrees { model, iterations, converged: !self.gives_up(&state), loss, warnings, train_loss, validation_loss })
+        Ok(FittedTrees { model, iterations, converged: !self.is_pruned(&state), loss, warnings, train_loss, validation_loss })
     }
 }
 
 /// Returns the number of rounds with the lowest validation loss, preferring fewer rounds on a tie.
-pub(super) fn best_iteration(losses: &[Losses]) -> usize {
-    let of = |l: &Losses| l.validation.unwrap_or(f64::INFINITY);
+pub(super) fn best_iteration(losses: &[RoundLosses]) -> usize {
+    let validation_loss = |l: &RoundLosses| l.validation.unwrap_or(f64::INFINITY);
     let mut best = 0;
     for (i, loss) in losses.iter().enumerate() {
-        if of(loss) < of(&losses[best]) {
+        if validation_loss(loss) < validation_loss(&losses[best]) {
             best = i;
         }
     }
     best
 }
 
-impl Boosting {
-    pub(super) fn context<'a>(&'a self, chapters: &'a [Chapter]) -> Context<'a> {
-        Context { settings: &self.settings, objective: self.objective, schema: &self.schema, level: self.level, chapters }
+impl TreeBoosting {
+    pub(super) fn context<'a>(&'a self, chapters: &'a [BoostingBroadcast]) -> TreeStepContext<'a> {
+        TreeStepContext {
+            settings: &self.settings,
+            objective: self.objective,
+            schema: &self.schema,
+            level: self.level,
+            broadcasts: chapters,
+        }
     }
 
     /// Computes one shard's contribution. Returns `None` if it was added to `total` in place, and otherwise a partial
     /// result for the caller to merge.
-    fn add(
+    fn add_shard(
         &self,
-        message: &Message,
-        chapters: &[Chapter],
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &Local,
-        total: &mut Option<Partial>,
-    ) -> Result<Option<Partial>, LearnError> {
+        local: &TreeShardState,
+        total: &mut Option<TreePartial>,
+    ) -> Result<Option<TreePartial>, LearnError> {
         if let Some(fault) = &local.fault {
             return Err(LearnError::Data(fault.clone()));
         }
         match message {
-            Message::Survey => Ok(Some(Partial::Survey(Survey::of(&self.schema, self.objective, shard)?))),
-            Message::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
-            Message::Slopes { .. } => Ok(local.extent().map(Partial::Slopes)),
-            Message::Level { range, parts } => {
+            BoostingStepInput::Survey => {
+                Ok(Some(TreePartial::Survey(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
+            }
+            BoostingStepInput::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
+            BoostingStepInput::Slopes { .. } => Ok(local.gradient_statistics().map(TreePartial::Slopes)),
+            BoostingStepInput::Level { range, parts } => {
                 let range = range[0] as usize..range[1] as usize;
-                let count = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.together;
-                let empty = || Partial::Level((0..count).map(|_| Histogram::of_range(range.clone())).collect());
-                if let Partial::Level(histograms) = total.get_or_insert_with(empty) {
+                let count = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
+                let empty = || TreePartial::Level((0..count).map(|_| Histogram::for_range(range.clone())).collect());
+                if let TreePartial::Level(histograms) = total.get_or_insert_with(empty) {
                     let context = self.context(chapters);
-                    let bins = &context.begin()?.bins;
+                    let bins = &context.init()?.bins;
                     let features = |tree| histogram_features(&self.settings, bins, tree);
-                    match self.settings.together {
+                    match self.settings.classes_per_tree {
                         1 => local.add_histograms(parts, features, histograms),
-                        classes => local.add_classes(classes, shard, parts, features, histograms),
+                        classes => local.add_class_histograms(classes, shard, parts, features, histograms),
                     }
                 }
                 Ok(None)
             }
-            Message::Leaves(parts) => {
-                let leaves = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.together;
-                if let Partial::Leaves(sums) = total.get_or_insert_with(|| Partial::Leaves(vec![LeafSum::default(); leaves])) {
+            BoostingStepInput::Leaves(parts) => {
+                let leaves = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
+                if let TreePartial::Leaves(sums) =
+                    total.get_or_insert_with(|| TreePartial::Leaves(vec![LeafSum::default(); leaves]))
+                {
                     let context = self.context(chapters);
-                    match self.settings.together {
-                        1 => local.add_leaves(self.objective, context.begin()?, shard, parts, sums),
-                        classes => local.add_class_weights(classes, context.begin()?, shard, parts, sums),
+                    match self.settings.classes_per_tree {
+                        1 => local.add_leaves(self.objective, context.init()?, shard, parts, sums),
+                        classes => local.add_class_weights(classes, context.init()?, shard, parts, sums),
                     }
                 }
                 Ok(None)
             }
-            Message::Targets(sought) => Ok(Some(Self::targets(shard, sought)?)),
-            Message::Residuals(parts, sought) => {
-                let empty = || Partial::Counts(vec![Counts::default(); sought.leaves()]);
-                if let Partial::Counts(counts) = total.get_or_insert_with(empty) {
-                    local.count_residuals(self.objective.outputs(), shard, parts, sought, counts);
+            BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
+            BoostingStepInput::Residuals(parts, pass) => {
+                let empty = || TreePartial::Counts(vec![ResidualHistogram::default(); pass.leaves()]);
+                if let TreePartial::Counts(counts) = total.get_or_insert_with(empty) {
+                    local.count_residuals(self.objective.outputs(), shard, parts, pass, counts);
                 }
                 Ok(None)
             }
@@ -409,7 +437,7 @@ impl Boosting {
     }
 
     /// Applies the final DART weights to the leaf values.
-    fn weighed(&self, mut model: TreeModel) -> TreeModel {
+    fn apply_dart_weights(&self, mut model: TreeModel) -> TreeModel {
         let outputs = model.outputs();
         let rounds = model.trees.len() / outputs;
         let weights = self.settings.dropout.as_ref().map(|schedule| schedule.weights(rounds)).unwrap_or_default();
@@ -419,29 +447,35 @@ impl Boosting {
         model
     }
 
-    fn warnings(&self, state: &State, count: usize) -> Vec<String> {
+    fn warnings(&self, state: &BoostingState, count: usize) -> Vec<String> {
         let mut out = Vec::new();
-        let rows = state.survey.as_ref().map_or(0, |survey| survey.rows);
-        let Regularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.of_rows(rows);
-        let (why, remedy) = if state.is_held_back {
-            let why = format!("no categorical split has at least {min_data_per_group} rows on each side");
-            (why, "; decrease `min_data_per_group`")
+        let rows = state.survey.as_ref().map_or(0, |stats| stats.rows);
+        let SplitRegularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.for_row_count(rows);
+        let (reason, remedy) = if state.is_held_back {
+            let reason = format!("no categorical split has at least {min_data_per_group} rows on each side");
+            (reason, "; decrease `min_data_per_group`")
         } else if rows < 2 * u64::from(min_samples_leaf) {
-            (format!("{rows} rows are too few for two leaves of at least {min_samples_leaf} rows"), "; decrease `min_samples_leaf`")
+            (
+                format!("{rows} rows are too few for two leaves of at least {min_samples_leaf} rows"),
+                "; decrease `min_samples_leaf`",
+            )
         } else {
             ("no split has a positive gain".to_owned(), "")
         };
-        if self.gives_up(state) {
-            out.push(format!("training was pruned after {count} trees: the validation loss is not expected to fall below `give_up_above`"));
-        } else if self.settings.earlier.is_some() && count == 0 {
+        if self.is_pruned(state) {
+            out.push(format!(
+                "training was pruned after {count} trees: the validation loss is not expected to fall below `prune_above`"
+            ));
+        } else if self.settings.warm_start.is_some() && count == 0 {
             out.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
         } else if count == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
-            let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more training rows or decrease `learning_rate`";
+            let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more \
+                 training rows or decrease `learning_rate`";
             out.push(text.into());
         } else if count == 0 || state.trees[..count * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
-            out.push(format!("{why}, so the model predicts the same value for every row{remedy}"));
+            out.push(format!("{reason}, so the model predicts the same value for every row{remedy}"));
         } else if count < self.settings.trees as usize && self.settings.early_stopping.is_none() {
-            out.push(format!("training stopped after {count} trees because {why}{remedy}"));
+            out.push(format!("training stopped after {count} trees because {reason}{remedy}"));
         }
         out
     }

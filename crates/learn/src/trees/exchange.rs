@@ -6,18 +6,18 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{Algorithm, LearnError, Progress};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 use crate::parallel::map_in_pool;
 use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, repeat_task, slice_evenly};
 
-use super::batch::Batch;
+use super::batch::TreeBatch;
 use super::bins::FeatureBins;
-use super::boosting::{Boosting, Chapter, State};
-use super::few;
+use super::boosting::{BoostingBroadcast, BoostingState, TreeBoosting};
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, SplitContext};
 use super::histogram::Histogram;
-use super::partial::{LeafSum, Partial, is_worth_threads};
-use super::ranges::{Answer, Owner, Question, Rules};
+use super::partial::{LeafSum, TreePartial, is_worth_threads};
 use super::remote::{NodePlacement, slice_features};
+use super::small_node_rows;
 
 /// The approximate encoded size of the sums of one leaf.
 const LEAF_BYTES: u64 = 16;
@@ -51,15 +51,15 @@ pub struct SplitRequest {
     /// The owner's slice of those features.
     slice: Range<usize>,
     /// The node queries, in the order of their histograms.
-    questions: Vec<RoutedQuestion>,
+    questions: Vec<RoutedNodeQuery>,
     /// The (tree, node) pairs whose cached sums are still needed.
     keep: BTreeSet<(u32, u32)>,
 }
 
 /// A node query, with the placement of its histograms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct RoutedQuestion {
-    question: Question,
+struct RoutedNodeQuery {
+    question: NodeQuery,
     placement: NodePlacement,
     /// The number of its nodes that come with histograms.
     nodes: usize,
@@ -71,7 +71,7 @@ pub enum TreeResult {
     /// The bins of its columns.
     Bins(Vec<FeatureBins>),
     /// The split results for its node queries.
-    Splits(Vec<OwnerAnswers>),
+    Splits(Vec<OwnerSplitResults>),
     /// The sums of its leaves.
     Leaves(Vec<LeafSum>),
     /// A shard cannot be read.
@@ -80,22 +80,22 @@ pub enum TreeResult {
 
 /// One owner's split results for one node query.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct OwnerAnswers {
+pub struct OwnerSplitResults {
     pub(super) tree: u32,
     pub(super) placement: NodePlacement,
-    pub(super) answers: Vec<Answer>,
+    pub(super) answers: Vec<NodeSplitResult>,
 }
 
 /// The histograms that a partition caches between steps, keyed by the start and end of their feature range.
-pub type SplitCache = BTreeMap<(usize, usize), Owner>;
+pub type SplitCache = BTreeMap<(usize, usize), FeatureRangeOwner>;
 
-impl ReduceScatter for Boosting {
+impl ReduceScatter for TreeBoosting {
     type Routing = TreeRouting;
     type Request = TreeRequest;
     type OwnerCache = SplitCache;
     type Reduced = TreeResult;
 
-    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+    fn plan(&self, state: &mut BoostingState, offer: ExchangeOffer) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
         let rows = state.survey.as_ref().filter(|_| state.search.is_none())?.rows;
         // Decide from the dataset size, which bounds the histograms of a level. Unlike the histogram size it is the
         // same in every step, so a tree does not move between the coordinator and the workers and lose its cached
@@ -111,36 +111,36 @@ impl ReduceScatter for Boosting {
         };
         let (features, batch) = (begin.bins.features.len(), state.growing.as_mut().filter(|_| state.renewing.is_none())?);
         if batch.is_grown() {
-            let leaves = batch.count_leaves() * self.settings.together;
+            let leaves = batch.count_leaves() * self.settings.classes_per_tree;
             let bytes = leaves as u64 * LEAF_BYTES * u64::from(offer.workers);
             return offer.is_worthwhile(bytes).then(|| evenly(leaves, TreeRequest::Leaves));
         }
-        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * few::MOST as f64;
+        let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * small_node_rows::MAX_SMALL_NODE_ROWS as f64;
         batch.place_owners(&self.settings.limits, features, is_large.then_some(offer), has_small_roots);
         self.plan_splits(batch, features, rows)
     }
 
-    fn split(&self, routing: &TreeRouting, partial: Partial) -> Vec<Option<Partial>> {
+    fn split(&self, routing: &TreeRouting, partial: TreePartial) -> Vec<Option<TreePartial>> {
         let count = routing.partitions as usize;
         match partial {
-            Partial::Sample(columns) => cut_evenly(columns, count).map(|own| Some(Partial::Sample(own))).collect(),
-            Partial::Leaves(sums) => cut_evenly(sums, count).map(|own| Some(Partial::Leaves(own))).collect(),
-            Partial::Level(histograms) => {
+            TreePartial::Sample(columns) => cut_evenly(columns, count).map(|part| Some(TreePartial::Sample(part))).collect(),
+            TreePartial::Leaves(sums) => cut_evenly(sums, count).map(|part| Some(TreePartial::Leaves(part))).collect(),
+            TreePartial::Level(histograms) => {
                 let mut pieces = vec![Vec::new(); count];
                 let placements =
-                    routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.together));
+                    routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.classes_per_tree));
                 let is_large = is_worth_threads(&histograms);
                 let cut = |(mut histogram, placement): (Histogram, NodePlacement)| {
                     if let NodePlacement::Whole(partition) = placement {
                         return (partition as usize, vec![histogram]);
                     }
-                    histogram.settle();
+                    histogram.normalize();
                     (0, slice_features(histogram.features(), routing.partitions).map(|slice| histogram.slice(slice)).collect())
                 };
                 for (first, slices) in map_in_pool(histograms.into_iter().zip(placements).collect(), is_large, cut) {
                     pieces[first..].iter_mut().zip(slices).for_each(|(piece, slice)| piece.push(slice));
                 }
-                pieces.into_iter().map(|own| (!own.is_empty()).then_some(Partial::Level(own))).collect()
+                pieces.into_iter().map(|part| (!part.is_empty()).then_some(TreePartial::Level(part))).collect()
             }
             other => vec![Some(other); count],
         }
@@ -149,15 +149,15 @@ impl ReduceScatter for Boosting {
     fn reduce(
         &self,
         request: TreeRequest,
-        chapters: &[Chapter],
-        total: Option<Partial>,
+        chapters: &[BoostingBroadcast],
+        total: Option<TreePartial>,
         cache: &mut SplitCache,
     ) -> Result<TreeResult, LearnError> {
         match (request, total) {
-            (_, Some(Partial::Fault(fault))) => Ok(TreeResult::Fault(fault)),
-            (TreeRequest::Bins, Some(Partial::Sample(keys))) => Ok(TreeResult::Bins(self.compute_bins(keys))),
-            (TreeRequest::Leaves, Some(Partial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
-            (TreeRequest::Splits(request), Some(Partial::Level(histograms))) => {
+            (_, Some(TreePartial::Fault(fault))) => Ok(TreeResult::Fault(fault)),
+            (TreeRequest::Bins, Some(TreePartial::Sample(keys))) => Ok(TreeResult::Bins(self.compute_bins(keys))),
+            (TreeRequest::Leaves, Some(TreePartial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
+            (TreeRequest::Splits(request), Some(TreePartial::Level(histograms))) => {
                 self.search_splits(request, chapters, histograms, cache)
             }
             (TreeRequest::Splits(request), None) => self.search_splits(request, chapters, Vec::new(), cache),
@@ -166,31 +166,31 @@ impl ReduceScatter for Boosting {
     }
 
     fn measure_cache(&self, cache: &SplitCache) -> usize {
-        cache.values().map(Owner::count_bytes).sum()
+        cache.values().map(FeatureRangeOwner::count_bytes).sum()
     }
 
-    fn gather(&self, state: &mut State, results: Vec<Option<TreeResult>>) -> Result<Progress, LearnError> {
-        let (mut bins, mut answers, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
+    fn gather(&self, state: &mut BoostingState, results: Vec<Option<TreeResult>>) -> Result<AlgorithmProgress, LearnError> {
+        let (mut bins, mut splits, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
         for result in results.into_iter().flatten() {
             match result {
-                TreeResult::Bins(own) => bins.extend(own),
-                TreeResult::Splits(own) => answers.extend(own),
-                TreeResult::Leaves(own) => leaves.extend(own),
+                TreeResult::Bins(part) => bins.extend(part),
+                TreeResult::Splits(part) => splits.extend(part),
+                TreeResult::Leaves(part) => leaves.extend(part),
                 TreeResult::Fault(fault) => return Err(LearnError::Data(fault)),
             }
         }
         match &state.growing {
-            None => self.take_bins(state, bins),
-            Some(batch) if batch.is_grown() => self.update(state, Some(Partial::Leaves(leaves))),
-            Some(_) => self.grow(state, |batch, rules| batch.take_answers(&self.settings.limits, rules, answers)),
+            None => self.apply_bins(state, bins),
+            Some(batch) if batch.is_grown() => self.update(state, Some(TreePartial::Leaves(leaves))),
+            Some(_) => self.grow(state, |batch, rules| batch.apply_remote_results(&self.settings.limits, rules, splits)),
         }
     }
 }
 
-impl Boosting {
+impl TreeBoosting {
     /// Distributes the node queries of the next step to their owners. Returns `None` if the coordinator is the only
     /// owner.
-    fn plan_splits(&self, batch: &Batch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
+    fn plan_splits(&self, batch: &TreeBatch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
         let (owners, range) = (batch.remote_owners()?, batch.range(&self.settings.limits, features));
         let slices: Vec<Range<usize>> = slice_features(range.len(), owners.partitions()).collect();
         let list_owners = |placement: NodePlacement| match placement {
@@ -203,11 +203,11 @@ impl Boosting {
         };
         let mut requests: Vec<SplitRequest> = (0..owners.partitions() as usize).map(create_request).collect();
         let mut routing = TreeRouting { partitions: owners.partitions(), nodes: Vec::new() };
-        for question in batch.list_questions(&self.settings.limits, features) {
+        for question in batch.list_queries(&self.settings.limits, features) {
             let route = owners.route(&question, &range);
             routing.nodes.extend(std::iter::repeat_n(route.placement, route.nodes));
             for request in &mut requests[list_owners(route.placement)] {
-                request.questions.push(RoutedQuestion {
+                request.questions.push(RoutedNodeQuery {
                     question: question.clone(),
                     placement: route.placement,
                     nodes: route.nodes,
@@ -230,39 +230,45 @@ impl Boosting {
     fn search_splits(
         &self,
         request: SplitRequest,
-        chapters: &[Chapter],
+        chapters: &[BoostingBroadcast],
         histograms: Vec<Histogram>,
         cache: &mut SplitCache,
     ) -> Result<TreeResult, LearnError> {
         let SplitRequest { rows, range, slice, questions, keep } = request;
-        let regularization = &self.settings.regularization.of_rows(rows);
-        let rules =
-            Rules { settings: &self.settings, regularization, bins: &self.context(chapters).begin()?.bins, level: self.level };
+        let regularization = &self.settings.regularization.for_row_count(rows);
+        let context = SplitContext {
+            settings: &self.settings,
+            regularization,
+            bins: &self.context(chapters).init()?.bins,
+            level: self.level,
+        };
         let in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
         in_range.for_each(|(_, owner)| owner.retain(&keep));
         let mut histograms = histograms.into_iter();
         // Group the queries by feature range: the owner's slice, or all features for whole nodes. Record the tree and
         // placement of each for its result.
         let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
-        for RoutedQuestion { question, placement, nodes } in questions {
+        for RoutedNodeQuery { question, placement, nodes } in questions {
             let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
-            let owner = cache.entry((features.start, features.end)).or_insert_with(|| Owner::new(features.clone()));
-            if owner.needs(&question).len() > nodes {
+            let owner = cache.entry((features.start, features.end)).or_insert_with(|| FeatureRangeOwner::new(features.clone()));
+            if owner.required_histograms(&question).len() > nodes {
                 return Err(LearnError::Data("the histogram of a parent node is missing from the owner's cache".into()));
             }
-            let own: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.together).collect();
-            if own.len() != nodes * self.settings.together || own.iter().any(|histogram| histogram.features() != features.len()) {
+            let node_histograms: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.classes_per_tree).collect();
+            if node_histograms.len() != nodes * self.settings.classes_per_tree
+                || node_histograms.iter().any(|histogram| histogram.features() != features.len())
+            {
                 return Err(LearnError::Data("a reduce-scatter owner received histograms that do not match its request".into()));
             }
             let (labels, questions) = groups.entry((features.start, features.end)).or_default();
             labels.push((question.tree, placement));
-            questions.push((question, own));
+            questions.push((question, node_histograms));
         }
         let mut results = Vec::new();
         for (features, owner) in cache.iter_mut() {
             let Some((labels, questions)) = groups.remove(features) else { continue };
-            let answers = labels.into_iter().zip(owner.answer_all(rules, questions));
-            results.extend(answers.map(|((tree, placement), answers)| OwnerAnswers { tree, placement, answers }));
+            let answers = labels.into_iter().zip(owner.evaluate_all(context, questions));
+            results.extend(answers.map(|((tree, placement), answers)| OwnerSplitResults { tree, placement, answers }));
         }
         Ok(TreeResult::Splits(results))
     }

@@ -13,27 +13,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
 
-use super::ahead::{self, Chosen};
-use super::classes;
-use super::grown::{Grown, Rule, Split, split_of};
-use super::histogram::Pair;
-use super::params::{Growth, Settings};
+use super::best_first_lookahead::{self, ScheduledSplit};
+use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
+use super::feature_partitions::{FeatureRangeOwner, NodeQuery, NodeSplitResult, OpenNode, ParentNode, SplitContext, may_split};
+use super::gini_split;
+use super::histogram::GradientPair;
+use super::params::{GrowthPolicy, TreeSettings};
 use super::partial::LeafSum;
-use super::ranges::{Answer, Open, Owner, Parent, Question, Rules, may_split};
-use super::split::{self, Candidate, Scale, Sides, leaf_value};
+use super::split::{self, GradientScale, SplitCandidate, SplitEvaluator, leaf_value};
 
 /// The coordinator's state for a tree that is being grown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Growing {
+pub struct TreeGrower {
     /// The tree index.
     pub tree: u32,
     /// The gradient quantization scale.
-    pub scale: Scale,
+    pub scale: GradientScale,
     /// The splits applied so far, including speculative ones.
-    pub splits: Vec<Split>,
-    nodes: Vec<Node>,
+    pub splits: Vec<BinnedSplit>,
+    nodes: Vec<GrowingNode>,
     /// The pending node queries.
-    asked: Vec<Asked>,
+    asked: Vec<PendingNodes>,
     /// The committed splits, in order. This is final once no query is pending.
     taken: Vec<u32>,
     /// Whether `min_data_per_group` prevented the root from being split.
@@ -42,11 +42,11 @@ pub struct Growing {
 
 /// A node of a growing tree.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Node {
+struct GrowingNode {
     depth: u32,
     rows: u64,
     /// The gradient and Hessian sums, or `None` for a root that has not been evaluated.
-    total: Option<Pair>,
+    total: Option<GradientPair>,
     /// The bounds on leaf values that monotone constraints impose.
     bounds: [f64; 2],
     /// The features of the splits above this node, for interaction constraints.
@@ -54,24 +54,24 @@ struct Node {
     /// The extra L2 penalty that applies if this node is a leaf. It comes from a high-cardinality categorical split of
     /// its parent.
     more_l2: f64,
-    best: Option<Candidate>,
+    best: Option<SplitCandidate>,
     /// The index of its split, once applied.
     split: Option<u32>,
 }
 
 /// Two siblings, or the root alone, that are waiting to be evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Asked {
+struct PendingNodes {
     parent: Option<u32>,
     small: u32,
     large: u32,
 }
 
-impl Growing {
+impl TreeGrower {
     /// Creates a tree whose root is pending. If all gradients or all Hessians are zero, the tree is complete as a
     /// single leaf.
-    pub fn new(tree: u32, scale: Scale) -> Self {
-        let root = Node {
+    pub fn new(tree: u32, scale: GradientScale) -> Self {
+        let root = GrowingNode {
             depth: 0,
             rows: 0,
             total: None,
@@ -81,22 +81,22 @@ impl Growing {
             best: None,
             split: None,
         };
-        let flat = scale.gradient == 0.0 || scale.hessian == 0.0;
-        let asked = if flat { Vec::new() } else { vec![Asked { parent: None, small: 0, large: 0 }] };
+        let is_trivial = scale.gradient == 0.0 || scale.hessian == 0.0;
+        let asked = if is_trivial { Vec::new() } else { vec![PendingNodes { parent: None, small: 0, large: 0 }] };
         Self { tree, scale, splits: Vec::new(), nodes: vec![root], asked, taken: Vec::new(), is_held_back: false }
     }
 
     /// Returns the number of pending node queries. Zero means that the tree is fully grown.
-    pub fn open(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.asked.len()
     }
 
     /// Returns the pending node query at index `at`.
-    pub fn question(&self, at: usize) -> Question {
-        let Asked { parent, small, large } = self.asked[at];
-        let open = |number: u32| {
+    pub fn node_query(&self, at: usize) -> NodeQuery {
+        let PendingNodes { parent, small, large } = self.asked[at];
+        let open_node = |number: u32| {
             let node = &self.nodes[number as usize];
-            Open {
+            OpenNode {
                 node: number,
                 depth: node.depth,
                 rows: node.rows,
@@ -105,13 +105,13 @@ impl Growing {
                 used: node.used.clone(),
             }
         };
-        let nodes = if small == large { vec![open(small)] } else { vec![open(small), open(large)] };
+        let nodes = if small == large { vec![open_node(small)] } else { vec![open_node(small), open_node(large)] };
         let parent = parent.and_then(|number| {
             let node = &self.nodes[number as usize];
             let split = &self.splits[node.split? as usize];
-            Some(Parent { node: number, rows: node.rows, feature: split.feature, rule: split.rule })
+            Some(ParentNode { node: number, rows: node.rows, feature: split.feature, rule: split.rule })
         });
-        Question { tree: self.tree, scale: self.scale, parent, nodes }
+        NodeQuery { tree: self.tree, scale: self.scale, parent, nodes }
     }
 
     /// Returns the nodes whose children are being evaluated, or may be later.
@@ -121,14 +121,14 @@ impl Growing {
     }
 
     /// Records the results for one feature range, retaining each node's best split. Results may arrive in any order.
-    pub fn hear(&mut self, answers: Vec<Answer>) {
-        for answer in answers {
-            let node = &mut self.nodes[answer.node as usize];
-            node.rows = answer.rows;
-            node.total = node.total.or(answer.total);
-            self.is_held_back |= answer.is_held_back;
-            if let Some(found) = answer.best
-                && node.best.as_ref().is_none_or(|best| found.beats(best))
+    pub fn record_results(&mut self, results: Vec<NodeSplitResult>) {
+        for result in results {
+            let node = &mut self.nodes[result.node as usize];
+            node.rows = result.rows;
+            node.total = node.total.or(result.total);
+            self.is_held_back |= result.is_held_back;
+            if let Some(found) = result.best
+                && node.best.as_ref().is_none_or(|best| found.is_better_than(best))
             {
                 node.best = Some(found);
             }
@@ -137,32 +137,32 @@ impl Growing {
 
     /// Completes the first `count` node queries, once all feature ranges have reported. Applies the next splits when no
     /// query remains.
-    pub fn close(&mut self, rules: Rules<'_>, owners: &mut [Owner], questions: usize) {
-        for asked in self.asked.drain(..questions) {
+    pub fn complete_queries(&mut self, context: SplitContext<'_>, owners: &mut [FeatureRangeOwner], count: usize) {
+        for asked in self.asked.drain(..count) {
             for number in [asked.small, asked.large] {
                 if self.nodes[number as usize].best.is_none() {
-                    owners.iter_mut().for_each(|owner| owner.forget(self.tree, number));
+                    owners.iter_mut().for_each(|owner| owner.evict(self.tree, number));
                 }
             }
         }
         if self.asked.is_empty() {
-            self.advance(rules, owners);
+            self.advance(context, owners);
         }
     }
 
     /// Applies splits until there are new node queries or the tree is complete.
-    fn advance(&mut self, rules: Rules<'_>, owners: &mut [Owner]) {
+    fn advance(&mut self, context: SplitContext<'_>, owners: &mut [FeatureRangeOwner]) {
         loop {
-            let chosen = match rules.settings.growth {
-                Growth::DepthWise => self.level(rules.settings),
-                Growth::LeafWise => self.best_first(rules.settings),
+            let chosen = match context.settings.growth {
+                GrowthPolicy::DepthWise => self.choose_depth_wise(context.settings),
+                GrowthPolicy::LeafWise => self.choose_leaf_wise(context.settings),
             };
             if chosen.is_empty() {
                 break;
             }
-            for Chosen { node, goes_on } in chosen {
-                if !self.split(rules, node, goes_on) {
-                    owners.iter_mut().for_each(|owner| owner.forget(self.tree, node));
+            for ScheduledSplit { node, can_split_children } in chosen {
+                if !self.apply_split(context, node, can_split_children) {
+                    owners.iter_mut().for_each(|owner| owner.evict(self.tree, node));
                 }
             }
             if !self.asked.is_empty() {
@@ -171,19 +171,20 @@ impl Growing {
         }
         // The tree is fully grown.
         self.nodes.iter_mut().for_each(|n| n.best = None);
-        owners.iter_mut().for_each(|owner| owner.forget_tree(self.tree));
+        owners.iter_mut().for_each(|owner| owner.evict_tree(self.tree));
     }
 
     /// Returns the nodes to split in depth-wise growth, in ascending order. If `max_leaves` does not allow all of them,
     /// it takes those with the highest gain.
-    fn level(&mut self, settings: &Settings) -> Vec<Chosen> {
-        let room = (settings.max_leaves as usize).saturating_sub(self.splits.len() + 1);
-        let mut open: Vec<(f64, u32)> =
+    fn choose_depth_wise(&mut self, settings: &TreeSettings) -> Vec<ScheduledSplit> {
+        let remaining = (settings.max_leaves as usize).saturating_sub(self.splits.len() + 1);
+        let mut splittable: Vec<(f64, u32)> =
             self.nodes.iter().enumerate().filter_map(|(i, n)| n.best.as_ref().map(|b| (b.gain, i as u32))).collect();
-        open.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-        open.truncate(room);
-        let goes_on = open.len() < room;
-        let mut chosen: Vec<Chosen> = open.into_iter().map(|(_, node)| Chosen { node, goes_on }).collect();
+        splittable.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+        splittable.truncate(remaining);
+        let can_split_children = splittable.len() < remaining;
+        let mut chosen: Vec<ScheduledSplit> =
+            splittable.into_iter().map(|(_, node)| ScheduledSplit { node, can_split_children }).collect();
         chosen.sort_unstable_by_key(|chosen| chosen.node);
         let splits = self.splits.len() + chosen.len();
         self.taken = (0..splits as u32).collect();
@@ -191,39 +192,40 @@ impl Growing {
     }
 
     /// Returns the nodes to split next in leaf-wise growth.
-    fn best_first(&mut self, settings: &Settings) -> Vec<Chosen> {
-        let most = (settings.max_leaves as usize).saturating_sub(1);
-        let gain = |node: &Node| match node.split {
+    fn choose_leaf_wise(&mut self, settings: &TreeSettings) -> Vec<ScheduledSplit> {
+        let max_splits = (settings.max_leaves as usize).saturating_sub(1);
+        let gain = |node: &GrowingNode| match node.split {
             Some(split) => Some(self.splits[split as usize].gain),
             None => node.best.as_ref().map(|best| best.gain),
         };
-        let nodes: Vec<ahead::Node> = self.nodes.iter().map(|n| ahead::Node { gain: gain(n), split: n.split }).collect();
-        let (taken, chosen) = ahead::look(&nodes, most);
+        let nodes: Vec<best_first_lookahead::LookaheadNode> =
+            self.nodes.iter().map(|n| best_first_lookahead::LookaheadNode { gain: gain(n), split: n.split }).collect();
+        let (taken, chosen) = best_first_lookahead::plan_splits(&nodes, max_splits);
         self.taken = taken;
         chosen
     }
 
     /// Applies a node's best split, and queues its children if they may be split further. Returns whether it queued
     /// them.
-    fn split(&mut self, rules: Rules<'_>, number: u32, goes_on: bool) -> bool {
-        let settings = rules.settings;
+    fn apply_split(&mut self, context: SplitContext<'_>, number: u32, can_split_children: bool) -> bool {
+        let settings = context.settings;
         let node = &mut self.nodes[number as usize];
         let best = node.best.take().expect("chosen for its split");
         node.split = Some(self.splits.len() as u32);
         let first = 2 * self.splits.len() as u32 + 1;
-        self.splits.push(Split { node: number, feature: best.feature, rule: best.rule, gain: best.gain });
+        self.splits.push(BinnedSplit { node: number, feature: best.feature, rule: best.rule, gain: best.gain });
         let bounds = child_bounds(settings, node, &best, self.scale);
-        let whole = best.left[1] + best.right[1];
-        let share = |sums: Pair| (node.rows as f64 * (sums[1] as f64 / whole as f64) + 0.5) as u64;
+        let total_hessian = best.left[1] + best.right[1];
+        let estimate_rows = |sums: GradientPair| (node.rows as f64 * (sums[1] as f64 / total_hessian as f64) + 0.5) as u64;
         let mut used = node.used.clone();
-        let feature = rules.bins.source(best.feature);
+        let feature = context.bins.source(best.feature);
         if !settings.interactions.is_empty() && !used.contains(&feature) {
             used.push(feature);
         }
         let depth = node.depth + 1;
-        let children = [(best.left, bounds[0]), (best.right, bounds[1])].map(|(total, bounds)| Node {
+        let children = [(best.left, bounds[0]), (best.right, bounds[1])].map(|(total, bounds)| GrowingNode {
             depth,
-            rows: share(total),
+            rows: estimate_rows(total),
             total: Some(total),
             bounds,
             used: used.clone(),
@@ -231,14 +233,14 @@ impl Growing {
             best: None,
             split: None,
         });
-        let goes_on = goes_on && children.iter().any(|c| may_split(settings, c.depth, c.rows));
-        if goes_on {
+        let can_split_children = can_split_children && children.iter().any(|c| may_split(settings, c.depth, c.rows));
+        if can_split_children {
             let left_is_small = best.left[1] <= best.right[1];
             let (small, large) = if left_is_small { (first, first + 1) } else { (first + 1, first) };
-            self.asked.push(Asked { parent: Some(number), small, large });
+            self.asked.push(PendingNodes { parent: Some(number), small, large });
         }
         self.nodes.extend(children);
-        goes_on
+        can_split_children
     }
 
     /// Returns the number of leaves, counting only committed splits.
@@ -247,35 +249,35 @@ impl Growing {
     }
 
     /// Returns the growth-time index of each node of the finished tree.
-    fn numbers(&self) -> Vec<u32> {
+    fn committed_nodes(&self) -> Vec<u32> {
         let children = self.taken.iter().flat_map(|split| [2 * split + 1, 2 * split + 2]);
         std::iter::once(0).chain(children).collect()
     }
 
     /// Returns the committed splits, with their nodes renumbered for the finished tree.
-    fn finished(&self, numbers: &[u32]) -> Vec<Split> {
-        let mut place = vec![0; self.nodes.len()];
-        numbers.iter().enumerate().for_each(|(place_of, number)| place[*number as usize] = place_of as u32);
+    fn committed_splits(&self, node_indices: &[u32]) -> Vec<BinnedSplit> {
+        let mut new_index = vec![0; self.nodes.len()];
+        node_indices.iter().enumerate().for_each(|(position, number)| new_index[*number as usize] = position as u32);
         let splits = self.taken.iter().map(|&split| self.splits[split as usize].clone());
-        splits.map(|split| Split { node: place[split.node as usize], ..split }).collect()
+        splits.map(|split| BinnedSplit { node: new_index[split.node as usize], ..split }).collect()
     }
 
     /// Returns the growth-time indices of the leaves, in the order of the finished tree.
     pub fn leaves(&self) -> Vec<u32> {
-        let numbers = self.numbers();
-        let split_of = split_of(&self.finished(&numbers));
-        numbers.into_iter().zip(split_of).filter(|(_, split)| split.is_none()).map(|(number, _)| number).collect()
+        let node_indices = self.committed_nodes();
+        let split_of = node_splits(&self.committed_splits(&node_indices));
+        node_indices.into_iter().zip(split_of).filter(|(_, split)| split.is_none()).map(|(number, _)| number).collect()
     }
 
     /// Like [`Self::finish`], but for a multiclass tree. Returns one tree per class.
     ///
     /// # Errors
     /// Returns an error unless there is one sum per leaf and class.
-    pub fn finish_classes(&self, base: &[f64], unit: f64, sums: &[LeafSum]) -> Result<Vec<Grown>, LearnError> {
+    pub fn finish_classes(&self, base: &[f64], weight_scale: f64, sums: &[LeafSum]) -> Result<Vec<BinnedTree>, LearnError> {
         if self.leaf_count() * base.len() != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
-        Ok(classes::part(&self.finished(&self.numbers()), &self.taken, base, unit, sums))
+        Ok(gini_split::into_class_trees(&self.committed_splits(&self.committed_nodes()), &self.taken, base, weight_scale, sums))
     }
 
     /// Builds the finished tree from the exact sums of its leaves. `weight_scale` is the factor that was applied to the
@@ -283,22 +285,22 @@ impl Growing {
     ///
     /// # Errors
     /// Returns an error unless there is one sum per leaf.
-    pub fn finish(&self, settings: &Settings, unit: f64, sums: &[LeafSum]) -> Result<Grown, LearnError> {
-        let numbers = self.numbers();
-        let splits = self.finished(&numbers);
+    pub fn finish(&self, settings: &TreeSettings, weight_scale: f64, sums: &[LeafSum]) -> Result<BinnedTree, LearnError> {
+        let node_indices = self.committed_nodes();
+        let splits = self.committed_splits(&node_indices);
         if self.leaf_count() != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
-        let (nodes, taken) = (numbers.len(), self.taken.clone());
-        let mut out = Grown { splits, taken, values: vec![0.0; nodes], covers: vec![0.0; nodes], rows: vec![0; nodes] };
-        let rules = &settings.regularization;
-        let leaves = out.split_of().into_iter().enumerate().filter(|(_, split)| split.is_none());
+        let (nodes, taken) = (node_indices.len(), self.taken.clone());
+        let mut out = BinnedTree { splits, taken, values: vec![0.0; nodes], covers: vec![0.0; nodes], rows: vec![0; nodes] };
+        let regularization = &settings.regularization;
+        let leaves = out.node_splits().into_iter().enumerate().filter(|(_, split)| split.is_none());
         for ((leaf, _), sum) in leaves.zip(sums) {
-            let node = &self.nodes[numbers[leaf] as usize];
-            let [g, h] = sum.real(self.scale);
-            let l2 = rules.l2 + node.more_l2;
-            out.values[leaf] = settings.learning_rate * leaf_value(g, h, rules.l1, l2, node.bounds);
-            out.covers[leaf] = sum.weight as f64 / unit;
+            let node = &self.nodes[node_indices[leaf] as usize];
+            let [g, h] = sum.dequantize(self.scale);
+            let l2 = regularization.l2 + node.more_l2;
+            out.values[leaf] = settings.learning_rate * leaf_value(g, h, regularization.l1, l2, node.bounds);
+            out.covers[leaf] = sum.weight as f64 / weight_scale;
             out.rows[leaf] = sum.rows;
         }
         for (i, split) in out.splits.iter().enumerate().rev() {
@@ -312,14 +314,15 @@ impl Growing {
 
 /// Returns the leaf value bounds of both children. Under a monotone constraint, the midpoint of the two child values
 /// separates them.
-fn child_bounds(settings: &Settings, node: &Node, best: &Candidate, scale: Scale) -> [[f64; 2]; 2] {
+fn child_bounds(settings: &TreeSettings, node: &GrowingNode, best: &SplitCandidate, scale: GradientScale) -> [[f64; 2]; 2] {
     let monotone = settings.regularization.monotone.get(best.feature as usize).copied().unwrap_or(0);
-    if monotone == 0 || !matches!(best.rule, Rule::Below { .. }) {
+    if monotone == 0 || !matches!(best.rule, SplitRule::Below { .. }) {
         return [node.bounds; 2];
     }
     let total = [best.left[0] + best.right[0], best.left[1] + best.right[1]];
-    let sides = Sides::new(&settings.regularization, &split::Whole { rows: node.rows, total, scale, bounds: node.bounds });
-    let middle = (sides.value(best.left) + sides.value(best.right)) * 0.5;
+    let evaluator =
+        SplitEvaluator::new(&settings.regularization, &split::NodeTotals { rows: node.rows, total, scale, bounds: node.bounds });
+    let middle = (evaluator.value(best.left) + evaluator.value(best.right)) * 0.5;
     let [low, high] = node.bounds;
     if monotone > 0 { [[low, middle], [middle, high]] } else { [[middle, high], [low, middle]] }
 }

@@ -7,35 +7,35 @@
 
 use std::ops::Range;
 
-use super::few::Few;
-use super::layout::{Binned, HALF, PER_WORD, turn};
-use super::sums::Sums;
-use super::{CELLS, MOST_ROWS};
-use crate::kernels::level::prefetch;
+use super::layout::{BINS_PER_WORD, BinnedShard, HALF_LINE_WORDS, bin_swizzle};
+use super::node_sums::NodeSums;
+use super::small_node_rows::SmallNodeRows;
+use super::{CELLS, MAX_SHARD_ROWS};
+use crate::kernels::simd::prefetch;
 
 /// The largest magnitude of a quantized gradient or Hessian.
-pub const UNITS: i32 = 32_766;
+pub const MAX_QUANTIZED: i32 = 32_766;
 /// The number of rows that a packed cell can hold without overflow: 65,536 · 32,766 < 2³¹.
-pub const FLUSH: usize = MOST_ROWS;
+pub const MAX_PACKED_ROWS: usize = MAX_SHARD_ROWS;
 /// The prefetch distance, in rows.
-const AHEAD: usize = 24;
+const PREFETCH_DISTANCE: usize = 24;
 /// The number of bin words per block of features. Their 32 KiB of cells fit in the L1 cache. With twice as many, each
 /// cell update took twice as long on Zen 2.
-const BLOCK: usize = 2;
+const BLOCK_WORDS: usize = 2;
 /// The number of rows that pass through consecutive feature blocks together, so that they stay in the L2 cache.
-const TOGETHER: usize = 2_048;
+const CHUNK_ROWS: usize = 2_048;
 /// A node with at least this many rows in a shard is added directly. Fewer rows are queued until it is worth loading
 /// the node's cells into cache.
-const AT_ONCE: usize = 1_024;
+const MIN_DIRECT_ROWS: usize = 1_024;
 /// The capacity of the queue, in rows.
-const QUEUE: usize = 1_536;
+const QUEUE_CAPACITY: usize = 1_536;
 /// The maximum row width, in words, for which rows are queued.
-const QUEUED_WORDS: usize = 8;
+const MAX_QUEUED_WORDS: usize = 8;
 /// The row indices 0, 1, 2, ..., for adding contiguous rows.
-static IN_ORDER: [u16; QUEUE] = {
-    let mut out = [0; QUEUE];
+static SEQUENTIAL_ROWS: [u16; QUEUE_CAPACITY] = {
+    let mut out = [0; QUEUE_CAPACITY];
     let mut i = 0;
-    while i < QUEUE {
+    while i < QUEUE_CAPACITY {
         out[i] = i as u16;
         i += 1;
     }
@@ -50,7 +50,7 @@ pub fn pack(gradient: i32, hessian: i32) -> u64 {
 
 /// Packs the sums of at most [`MAX_PACKED_ROWS`] rows into one word.
 #[inline(always)]
-pub fn pack_sums(sums: Pair) -> u64 {
+pub fn pack_sums(sums: GradientPair) -> u64 {
     ((sums[0] << 32) + sums[1]) as u64
 }
 
@@ -61,11 +61,11 @@ pub fn unpack(cell: u64) -> [i64; 2] {
 }
 
 /// The sums of quantized gradients and Hessians, in that order.
-pub type Pair = [i64; 2];
+pub type GradientPair = [i64; 2];
 
 /// The features for which a histogram is built.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Features {
+pub enum HistogramFeatures {
     /// All features.
     All,
     /// The listed features, in ascending order. The cells of all others stay 0.
@@ -81,14 +81,14 @@ pub struct Histogram {
     rows: u64,
     packed: Vec<u64>,
     /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. See [`bin_swizzle`].
-    turned: bool,
+    is_swizzled: bool,
     /// The number of rows in `packed`.
     pending: usize,
     /// The flushed sums. Empty until the first flush.
-    wide: Vec<Pair>,
-    queue: Queue,
+    wide: Vec<GradientPair>,
+    queue: RowQueue,
     /// All rows, while the node is small. The other buffers are empty in that case.
-    few: Few,
+    small_rows: SmallNodeRows,
     /// The features of [`HistogramFeatures::Some`]. Rows from `small_rows` are added to the cells of all features, so
     /// the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
     /// were added.
@@ -97,18 +97,18 @@ pub struct Histogram {
 
 /// The bins and gradient pairs of rows that are waiting to be added.
 #[derive(Debug, Clone, Default)]
-struct Queue {
+struct RowQueue {
     stride: usize,
     words: Vec<u64>,
     pairs: Vec<u64>,
 }
 
-impl Queue {
+impl RowQueue {
     /// Copies the bins of some rows, `STRIDE` words each.
     fn copy<const STRIDE: usize>(&mut self, words: &[u64], rows: &[u16]) {
         let (words, _) = words.as_chunks::<STRIDE>();
         rows.iter().for_each(|&row| prefetch(words.as_ptr().wrapping_add(usize::from(row))));
-        self.words.reserve(QUEUE * STRIDE - self.words.len());
+        self.words.reserve(QUEUE_CAPACITY * STRIDE - self.words.len());
         self.words.extend(rows.iter().flat_map(|&row| words[usize::from(row)]));
     }
 }
@@ -116,31 +116,31 @@ impl Queue {
 impl Histogram {
     /// Creates an empty histogram.
     pub fn new(features: usize) -> Self {
-        Self { features, few: Few::new(features), ..Self::default() }
+        Self { features, small_rows: SmallNodeRows::new(features), ..Self::default() }
     }
 
     /// Creates an empty histogram for a range of features.
     ///
     /// # Panics
     /// Panics unless the range starts at a multiple of eight.
-    pub fn of_range(range: Range<usize>) -> Self {
-        assert!(range.start.is_multiple_of(PER_WORD), "the feature range must start at a word boundary");
+    pub fn for_range(range: Range<usize>) -> Self {
+        assert!(range.start.is_multiple_of(BINS_PER_WORD), "the feature range must start at a word boundary");
         Self { first: range.start, ..Self::new(range.len()) }
     }
 
     /// Creates a histogram from existing sums.
-    pub fn of_sums(features: usize, rows: u64, sums: Sums) -> Self {
+    pub fn from_sums(features: usize, rows: u64, sums: NodeSums) -> Self {
         let empty = Self { rows, ..Self::new(features) };
         match sums {
-            Sums::Packed(packed) => Self { packed, pending: rows as usize, ..empty },
-            Sums::Wide(wide) => Self { wide, ..empty },
-            Sums::Few(few) => Self { few, ..empty },
+            NodeSums::Packed(packed) => Self { packed, pending: rows as usize, ..empty },
+            NodeSums::Wide(wide) => Self { wide, ..empty },
+            NodeSums::Rows(few) => Self { small_rows: few, ..empty },
         }
     }
 
     /// Returns the maximum size in bytes of a histogram of `features` features, excluding queued rows.
-    pub fn most_bytes(features: usize) -> usize {
-        features * CELLS * (size_of::<u64>() + size_of::<Pair>())
+    pub fn max_bytes(features: usize) -> usize {
+        features * CELLS * (size_of::<u64>() + size_of::<GradientPair>())
     }
 
     /// Number of features.
@@ -157,56 +157,60 @@ impl Histogram {
     ///
     /// # Panics
     /// Panics if a row is out of bounds for `binned` or `pairs`.
-    pub fn add(&mut self, binned: &Binned, pairs: &[u64], rows: &[u16], features: &Features) {
+    pub fn add(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &HistogramFeatures) {
         assert!(self.first + self.features <= binned.features(), "the shard has fewer features than the histogram");
         self.rows += rows.len() as u64;
-        if let (Features::Some(list), None) = (features, &self.selected) {
+        if let (HistogramFeatures::Some(list), None) = (features, &self.selected) {
             self.selected = Some(list.clone());
         }
-        if self.is_few(rows.len()) {
-            return self.few.add(binned, self.first, pairs, rows);
+        if self.is_small(rows.len()) {
+            return self.small_rows.add(binned, self.first, pairs, rows);
         }
-        self.spread();
-        let is_whole = self.features == binned.features();
-        if rows.len() < AT_ONCE && binned.stride() <= QUEUED_WORDS && is_whole && *features == Features::All {
-            return self.queue(binned, pairs, rows);
+        self.expand_small_rows();
+        let has_all_features = self.features == binned.features();
+        if rows.len() < MIN_DIRECT_ROWS
+            && binned.stride() <= MAX_QUEUED_WORDS
+            && has_all_features
+            && *features == HistogramFeatures::All
+        {
+            return self.enqueue(binned, pairs, rows);
         }
-        for rows in rows.chunks(FLUSH) {
-            self.make_room(rows.len(), true);
+        for rows in rows.chunks(MAX_PACKED_ROWS) {
+            self.reserve_packed(rows.len(), true);
             match features {
-                Features::All => {
-                    let bins = Bins { words: binned.words(), stride: binned.stride(), first: self.first / PER_WORD };
+                HistogramFeatures::All => {
+                    let bins = RowMajorBins { words: binned.words(), stride: binned.stride(), first: self.first / BINS_PER_WORD };
                     add_all(self.features, bins, pairs, rows, &mut self.packed);
                 }
-                Features::Some(list) => {
+                HistogramFeatures::Some(list) => {
                     let range = self.first..self.first + self.features;
-                    add_some(binned, pairs, rows, list, range, &mut self.packed);
+                    add_selected(binned, pairs, rows, list, range, &mut self.packed);
                 }
             }
         }
     }
 
     /// Returns whether all rows can stay in row form, `new_rows` of which are not in `small_rows` yet.
-    fn is_few(&self, more: usize) -> bool {
-        self.rows <= Few::most(self.features) as u64 && (self.few.rows() + more) as u64 == self.rows
+    fn is_small(&self, new_rows: usize) -> bool {
+        self.rows <= SmallNodeRows::max_rows(self.features) as u64 && (self.small_rows.rows() + new_rows) as u64 == self.rows
     }
 
     /// Moves the rows of `small_rows` into the histogram cells.
-    fn spread(&mut self) {
-        let few = std::mem::replace(&mut self.few, Few::new(self.features));
-        if few.is_empty() {
+    fn expand_small_rows(&mut self) {
+        let small = std::mem::replace(&mut self.small_rows, SmallNodeRows::new(self.features));
+        if small.is_empty() {
             return;
         }
-        self.make_room(few.rows(), false);
-        let pairs: Vec<u64> = few.words().iter().step_by(few.stride()).copied().collect();
-        let bins = Bins { words: few.words(), stride: few.stride(), first: 1 };
-        add_all(self.features, bins, &pairs, &IN_ORDER[..pairs.len()], &mut self.packed);
+        self.reserve_packed(small.rows(), false);
+        let pairs: Vec<u64> = small.words().iter().step_by(small.stride()).copied().collect();
+        let bins = RowMajorBins { words: small.words(), stride: small.stride(), first: 1 };
+        add_all(self.features, bins, &pairs, &SEQUENTIAL_ROWS[..pairs.len()], &mut self.packed);
     }
 
     /// Appends rows to the queue, draining it first if they do not fit.
-    fn queue(&mut self, binned: &Binned, pairs: &[u64], rows: &[u16]) {
+    fn enqueue(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16]) {
         let stride = binned.stride();
-        if self.queue.pairs.len() + rows.len() > QUEUE {
+        if self.queue.pairs.len() + rows.len() > QUEUE_CAPACITY {
             self.drain();
         }
         self.queue.stride = stride;
@@ -227,9 +231,9 @@ impl Histogram {
         if queue.pairs.is_empty() {
             return;
         }
-        self.make_room(queue.pairs.len(), true);
-        let rows = &IN_ORDER[..queue.pairs.len()];
-        let bins = Bins { words: &queue.words, stride: queue.stride, first: 0 };
+        self.reserve_packed(queue.pairs.len(), true);
+        let rows = &SEQUENTIAL_ROWS[..queue.pairs.len()];
+        let bins = RowMajorBins { words: &queue.words, stride: queue.stride, first: 0 };
         add_all(self.features, bins, &queue.pairs, rows, &mut self.packed);
         queue.words.clear();
         queue.pairs.clear();
@@ -237,39 +241,39 @@ impl Histogram {
     }
 
     /// Prepares the packed cells for `rows` more rows in the given bin order, flushing them if they could overflow.
-    fn make_room(&mut self, rows: usize, turned: bool) {
-        let cells = self.features.div_ceil(PER_WORD) * PER_WORD * CELLS;
+    fn reserve_packed(&mut self, rows: usize, is_swizzled: bool) {
+        let cells = self.features.div_ceil(BINS_PER_WORD) * BINS_PER_WORD * CELLS;
         if self.packed.len() < cells {
             self.packed.resize(cells, 0);
         }
-        if self.pending + rows > FLUSH {
+        if self.pending + rows > MAX_PACKED_ROWS {
             self.flush();
         }
-        self.turn(turned);
+        self.set_swizzled(is_swizzled);
         self.pending += rows;
     }
 
     /// Reorders the packed cells into swizzled or natural bin order.
-    fn turn(&mut self, turned: bool) {
-        if self.turned == turned {
+    fn set_swizzled(&mut self, is_swizzled: bool) {
+        if self.is_swizzled == is_swizzled {
             return;
         }
-        self.turned = turned;
+        self.is_swizzled = is_swizzled;
         if self.pending == 0 {
             return;
         }
         for (j, cells) in self.packed.as_chunks_mut::<CELLS>().0.iter_mut().enumerate() {
-            let lines = cells.as_chunks_mut::<LINE>().0;
-            let by = usize::from(turn(self.first + j)) / LINE;
-            (0..lines.len()).filter(|line| line ^ by > *line).for_each(|line| lines.swap(line, line ^ by));
+            let lines = cells.as_chunks_mut::<CELLS_PER_LINE>().0;
+            let mask = usize::from(bin_swizzle(self.first + j)) / CELLS_PER_LINE;
+            (0..lines.len()).filter(|line| line ^ mask > *line).for_each(|line| lines.swap(line, line ^ mask));
         }
     }
 
     /// Normalizes the histogram: drains the queue, restores the natural bin order, and clears unselected features.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn normalize(&mut self) {
         self.drain();
-        self.turn(false);
-        let Some(selected) = self.selected.as_ref().filter(|_| !self.is_few(0)) else { return };
+        self.set_swizzled(false);
+        let Some(selected) = self.selected.as_ref().filter(|_| !self.is_small(0)) else { return };
         for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first + j) as u32)).is_err()) {
             let cells = feature * CELLS..(feature + 1) * CELLS;
             self.packed.get_mut(cells.clone()).unwrap_or_default().fill(0);
@@ -281,26 +285,26 @@ impl Histogram {
     /// Returns a subrange of the features of a normalized histogram, relative to its first feature.
     pub(super) fn slice(&self, features: Range<usize>) -> Self {
         let count = features.len();
-        let sums = match (self.few(), self.words()) {
-            (Some(few), _) => Sums::Few(few.slice(features)),
-            (None, Some(words)) => Sums::Packed(words[features.start * CELLS..features.end * CELLS].to_vec()),
-            (None, None) => Sums::of_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
+        let sums = match (self.as_small_rows(), self.words()) {
+            (Some(few), _) => NodeSums::Rows(few.slice(features)),
+            (None, Some(words)) => NodeSums::Packed(words[features.start * CELLS..features.end * CELLS].to_vec()),
+            (None, None) => NodeSums::from_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
         };
-        let mut out = Self::of_sums(count, self.rows, sums);
+        let mut out = Self::from_sums(count, self.rows, sums);
         // With fewer features, the histogram may now be smaller than the rows.
-        if !out.is_few(0) {
-            out.spread();
+        if !out.is_small(0) {
+            out.expand_small_rows();
         }
         out
     }
 
     /// Returns this histogram after [`Histogram::normalize`], cloning it only if necessary.
-    pub(super) fn settled(&self) -> std::borrow::Cow<'_, Self> {
-        if self.queue.pairs.is_empty() && !self.turned && self.selected.is_none() {
+    pub(super) fn normalized(&self) -> std::borrow::Cow<'_, Self> {
+        if self.queue.pairs.is_empty() && !self.is_swizzled && self.selected.is_none() {
             return std::borrow::Cow::Borrowed(self);
         }
         let mut out = self.clone();
-        out.settle();
+        out.normalize();
         std::borrow::Cow::Owned(out)
     }
 
@@ -314,23 +318,23 @@ impl Histogram {
         if self.selected.is_none() && other.selected.is_some() {
             (self.selected, self.first) = (other.selected.take(), other.first);
         }
-        if self.is_few(other.few.rows()) {
-            return self.few.append(other.few);
+        if self.is_small(other.small_rows.rows()) {
+            return self.small_rows.append(other.small_rows);
         }
-        self.spread();
-        other.spread();
+        self.expand_small_rows();
+        other.expand_small_rows();
         self.drain();
         other.drain();
-        if self.pending + other.pending > FLUSH {
+        if self.pending + other.pending > MAX_PACKED_ROWS {
             self.flush();
         }
         if self.pending == 0 {
             std::mem::swap(&mut self.packed, &mut other.packed);
             std::mem::swap(&mut self.pending, &mut other.pending);
-            std::mem::swap(&mut self.turned, &mut other.turned);
+            std::mem::swap(&mut self.is_swizzled, &mut other.is_swizzled);
         }
         if other.pending > 0 {
-            other.turn(self.turned);
+            other.set_swizzled(self.is_swizzled);
             self.packed.iter_mut().zip(&other.packed).for_each(|(a, b)| *a = a.wrapping_add(*b));
             self.pending += other.pending;
         }
@@ -345,30 +349,30 @@ impl Histogram {
     }
 
     /// Returns the rows, if the node is small enough to be stored as rows.
-    pub(super) fn few(&self) -> Option<&Few> {
-        self.is_few(0).then_some(&self.few)
+    pub(super) fn as_small_rows(&self) -> Option<&SmallNodeRows> {
+        self.is_small(0).then_some(&self.small_rows)
     }
 
     /// Returns a normalized copy that uses cells even if the node is small.
-    pub(super) fn spread_out(&self) -> Self {
+    pub(super) fn to_expanded(&self) -> Self {
         let mut out = self.clone();
-        out.spread();
-        out.settle();
+        out.expand_small_rows();
+        out.normalize();
         out
     }
 
     /// Converts the histogram to its final sums. A small node stays in row form.
-    pub fn into_sums(mut self) -> Sums {
-        if self.is_few(0) {
-            return Sums::Few(self.few);
+    pub fn into_sums(mut self) -> NodeSums {
+        if self.is_small(0) {
+            return NodeSums::Rows(self.small_rows);
         }
-        self.settle();
-        if self.rows <= FLUSH as u64 {
+        self.normalize();
+        if self.rows <= MAX_PACKED_ROWS as u64 {
             self.packed.resize(self.features * CELLS, 0);
-            return Sums::Packed(self.packed);
+            return NodeSums::Packed(self.packed);
         }
         self.flush();
-        Sums::Wide(self.wide)
+        NodeSums::Wide(self.wide)
     }
 
     /// Returns the packed cells of a normalized histogram, or `None` if its sums are not entirely in packed form.
@@ -378,7 +382,7 @@ impl Histogram {
     }
 
     /// Returns the sums of one feature of a normalized histogram.
-    pub(super) fn feature(&self, feature: usize) -> [Pair; CELLS] {
+    pub(super) fn feature(&self, feature: usize) -> [GradientPair; CELLS] {
         let mut out = [[0; 2]; CELLS];
         let range = feature * CELLS..(feature + 1) * CELLS;
         if let Some(wide) = self.wide.get(range.clone()) {
@@ -399,7 +403,7 @@ impl Histogram {
         if self.pending == 0 {
             return;
         }
-        self.turn(false);
+        self.set_swizzled(false);
         if self.wide.is_empty() {
             self.wide = vec![[0; 2]; self.features * CELLS];
         }
@@ -415,7 +419,7 @@ impl Histogram {
 
 /// A view of row-major packed bins.
 #[derive(Clone, Copy)]
-struct Bins<'a> {
+struct RowMajorBins<'a> {
     words: &'a [u64],
     /// The number of words per row.
     stride: usize,
@@ -424,15 +428,15 @@ struct Bins<'a> {
 }
 
 /// Adds rows to the cells of all features, in blocks of features whose cells fit in cache.
-fn add_all(features: usize, bins: Bins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
-    let words = features.div_ceil(PER_WORD);
-    for half in (0..words).step_by(HALF) {
-        for rows in rows.chunks(TOGETHER) {
-            for first in (half..words.min(half + HALF)).step_by(BLOCK) {
-                let count = BLOCK.min(words - first);
-                let last = (features - (first + count - 1) * PER_WORD).min(PER_WORD);
+fn add_all(features: usize, bins: RowMajorBins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
+    let words = features.div_ceil(BINS_PER_WORD);
+    for half in (0..words).step_by(HALF_LINE_WORDS) {
+        for rows in rows.chunks(CHUNK_ROWS) {
+            for first in (half..words.min(half + HALF_LINE_WORDS)).step_by(BLOCK_WORDS) {
+                let count = BLOCK_WORDS.min(words - first);
+                let last = (features - (first + count - 1) * BINS_PER_WORD).min(BINS_PER_WORD);
                 let cells = &mut cells[first * WORD_CELLS..(first + count) * WORD_CELLS];
-                Block { bins: bins.words, stride: bins.stride, first: bins.first + first, pairs, rows }
+                FeatureBlock { bins: bins.words, stride: bins.stride, first: bins.first + first, pairs, rows }
                     .dispatch(count, last, cells);
             }
         }
@@ -441,7 +445,7 @@ fn add_all(features: usize, bins: Bins<'_>, pairs: &[u64], rows: &[u16], cells: 
 
 /// A block of one or two bin words (up to 16 features) over a chunk of rows.
 #[derive(Clone, Copy)]
-struct Block<'a> {
+struct FeatureBlock<'a> {
     bins: &'a [u64],
     stride: usize,
     first: usize,
@@ -450,11 +454,11 @@ struct Block<'a> {
 }
 
 /// The number of packed cells per cache line.
-const LINE: usize = 8;
+const CELLS_PER_LINE: usize = 8;
 /// The number of cells for the eight features of one bin word.
-const WORD_CELLS: usize = PER_WORD * CELLS;
+const WORD_CELLS: usize = BINS_PER_WORD * CELLS;
 
-impl Block<'_> {
+impl FeatureBlock<'_> {
     fn dispatch(self, count: usize, last: usize, cells: &mut [u64]) {
         macro_rules! by_last {
             ($words:literal) => {
@@ -482,14 +486,14 @@ impl Block<'_> {
         let (cells, _) = cells.as_chunks_mut::<WORD_CELLS>();
         let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("the cells match the block's word count");
         for (i, &row) in self.rows.iter().enumerate() {
-            let next = usize::from(self.rows[(i + AHEAD).min(self.rows.len() - 1)]);
+            let next = usize::from(self.rows[(i + PREFETCH_DISTANCE).min(self.rows.len() - 1)]);
             prefetch(self.bins.as_ptr().wrapping_add(next * self.stride + self.first));
             prefetch(self.pairs.as_ptr().wrapping_add(next));
             let pair = self.pairs[usize::from(row)];
             let at = usize::from(row) * self.stride + self.first;
             let words: [u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("the slice has `WORDS` elements");
             for w in 0..WORDS {
-                for k in 0..if w + 1 == WORDS { LAST } else { PER_WORD } {
+                for k in 0..if w + 1 == WORDS { LAST } else { BINS_PER_WORD } {
                     let bin = (words[w] >> (8 * k)) as usize & (CELLS - 1);
                     let cell = &mut cells[w][k * CELLS + bin];
                     *cell = cell.wrapping_add(pair);
@@ -500,9 +504,9 @@ impl Block<'_> {
 }
 
 /// Adds rows to the cells of those `features` that are in `range`, one column at a time.
-fn add_some(binned: &Binned, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
+fn add_selected(binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
     for feature in features.iter().map(|&j| j as usize).filter(|j| range.contains(j)) {
-        let (column, turn) = (binned.column(feature), turn(feature));
+        let (column, turn) = (binned.column(feature), bin_swizzle(feature));
         let cells = &mut cells[(feature - range.start) * CELLS..][..CELLS];
         for &row in rows {
             let cell = &mut cells[usize::from(column[usize::from(row)] ^ turn)];
@@ -515,31 +519,31 @@ fn add_some(binned: &Binned, pairs: &[u64], rows: &[u16], features: &[u32], rang
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::kernels::Level;
-    use crate::shard::{Column, EncodedShard, Schema};
-    use crate::trees::bins::{Bins, FeatureBins};
+    use crate::kernels::SimdLevel;
+    use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard};
+    use crate::trees::bins::{BinMappers, FeatureBins};
 
-    fn number(i: usize, j: usize) -> u64 {
+    fn pseudorandom(i: usize, j: usize) -> u64 {
         let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);
         x ^= x >> 31;
         x = x.wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ x >> 29
     }
 
-    fn binned(rows: usize, features: usize) -> Binned {
+    fn binned(rows: usize, features: usize) -> BinnedShard {
         let edges: Vec<f64> = (0..254).map(f64::from).collect();
-        let column = |j| Column::F32((0..rows).map(|i| (number(i, j) % 255) as f32).collect());
-        let bins = Bins { features: vec![FeatureBins::between(edges); features], ..Bins::default() };
+        let column = |j| EncodedColumn::F32((0..rows).map(|i| (pseudorandom(i, j) % 255) as f32).collect());
+        let bins = BinMappers { features: vec![FeatureBins::from_edges(edges); features], ..BinMappers::default() };
         let shard = EncodedShard {
             rows,
             bounds: [0, rows, rows, rows],
             columns: (0..features).map(column).collect(),
             ..Default::default()
         };
-        Binned::new(Level::detect(), &Schema::default(), &bins, &shard, rows).unwrap()
+        BinnedShard::new(SimdLevel::detect(), &EncodedSchema::default(), &bins, &shard, rows).unwrap()
     }
 
-    fn naive(binned: &Binned, pairs: &[[i32; 2]], rows: &[u16], features: &[usize]) -> Vec<Pair> {
+    fn naive(binned: &BinnedShard, pairs: &[[i32; 2]], rows: &[u16], features: &[usize]) -> Vec<GradientPair> {
         let mut out = vec![[0; 2]; binned.features() * CELLS];
         for &row in rows {
             for &j in features {
@@ -551,7 +555,7 @@ mod tests {
         out
     }
 
-    fn pairs_of(histogram: Histogram) -> Vec<Pair> {
+    fn pairs_of(histogram: Histogram) -> Vec<GradientPair> {
         let features = histogram.features();
         let sums = histogram.into_sums();
         let mut cells = sums.reader();
@@ -559,57 +563,58 @@ mod tests {
     }
 
     #[test]
-    fn a_word_keeps_both_halves() {
-        for (g, h) in [(0, 0), (-1, 1), (-UNITS, UNITS), (UNITS, 0), (-UNITS, 0)] {
+    fn packed_cells_do_not_overflow_before_flush() {
+        for (g, h) in [(0, 0), (-1, 1), (-MAX_QUANTIZED, MAX_QUANTIZED), (MAX_QUANTIZED, 0), (-MAX_QUANTIZED, 0)] {
             assert_eq!(unpack(pack(g, h)), [i64::from(g), i64::from(h)]);
-            let sum = (0..FLUSH).fold(0u64, |sum, _| sum.wrapping_add(pack(g, h)));
-            assert_eq!(unpack(sum), [i64::from(g) * FLUSH as i64, i64::from(h) * FLUSH as i64]);
+            let sum = (0..MAX_PACKED_ROWS).fold(0u64, |sum, _| sum.wrapping_add(pack(g, h)));
+            assert_eq!(unpack(sum), [i64::from(g) * MAX_PACKED_ROWS as i64, i64::from(h) * MAX_PACKED_ROWS as i64]);
         }
     }
 
     #[test]
-    fn sums_are_those_of_a_plain_loop() {
+    fn histogram_matches_naive_loop() {
         for features in [1, 5, 8, 13, 28, 33, 70] {
             let rows = 3_000;
             let binned = binned(rows, features);
-            let pairs: Vec<[i32; 2]> =
-                (0..rows).map(|i| [(number(i, 90) % 65_533) as i32 - UNITS, (number(i, 91) % 32_767) as i32]).collect();
+            let pairs: Vec<[i32; 2]> = (0..rows)
+                .map(|i| [(pseudorandom(i, 90) % 65_533) as i32 - MAX_QUANTIZED, (pseudorandom(i, 91) % 32_767) as i32])
+                .collect();
             let packed: Vec<u64> = pairs.iter().map(|p| pack(p[0], p[1])).collect();
-            let chosen: Vec<u16> = (0..rows as u16).filter(|&i| !number(usize::from(i), 92).is_multiple_of(3)).collect();
+            let chosen: Vec<u16> = (0..rows as u16).filter(|&i| !pseudorandom(usize::from(i), 92).is_multiple_of(3)).collect();
             let all: Vec<usize> = (0..features).collect();
-            let mut whole = Histogram::new(features);
-            whole.add(&binned, &packed, &chosen, &Features::All);
+            let mut combined = Histogram::new(features);
+            combined.add(&binned, &packed, &chosen, &HistogramFeatures::All);
             let want = naive(&binned, &pairs, &chosen, &all);
-            assert_eq!(whole.settled().feature(features - 1), want[(features - 1) * CELLS..]);
+            assert_eq!(combined.normalized().feature(features - 1), want[(features - 1) * CELLS..]);
             let (left, right) = chosen.split_at(777);
             let mut parts = Histogram::new(features);
-            parts.add(&binned, &packed, right, &Features::All);
+            parts.add(&binned, &packed, right, &HistogramFeatures::All);
             let mut other = Histogram::new(features);
-            other.add(&binned, &packed, left, &Features::All);
+            other.add(&binned, &packed, left, &HistogramFeatures::All);
             parts.merge(other);
-            assert_eq!((parts.rows(), whole.rows()), (chosen.len() as u64, chosen.len() as u64));
+            assert_eq!((parts.rows(), combined.rows()), (chosen.len() as u64, chosen.len() as u64));
             assert_eq!(pairs_of(parts), want);
-            let mut little = Histogram::new(features);
-            chosen.chunks(300).for_each(|rows| little.add(&binned, &packed, rows, &Features::All));
-            assert_eq!(little, whole);
-            assert_eq!(pairs_of(little), want);
-            assert_eq!(pairs_of(whole), want);
+            let mut chunked = Histogram::new(features);
+            chosen.chunks(300).for_each(|rows| chunked.add(&binned, &packed, rows, &HistogramFeatures::All));
+            assert_eq!(chunked, combined);
+            assert_eq!(pairs_of(chunked), want);
+            assert_eq!(pairs_of(combined), want);
             let some: Vec<usize> = (0..features).step_by(3).collect();
-            let mut few = Histogram::new(features);
-            few.add(&binned, &packed, &chosen, &Features::Some(some.iter().map(|&j| j as u32).collect()));
-            assert_eq!(pairs_of(few), naive(&binned, &pairs, &chosen, &some));
+            let mut selected = Histogram::new(features);
+            selected.add(&binned, &packed, &chosen, &HistogramFeatures::Some(some.iter().map(|&j| j as u32).collect()));
+            assert_eq!(pairs_of(selected), naive(&binned, &pairs, &chosen, &some));
         }
     }
 
     #[test]
-    fn many_rows_of_the_largest_pair_do_not_overflow() {
+    fn flushing_prevents_overflow() {
         let binned = binned(2, 3);
-        let rows = vec![1u16; 3 * FLUSH + 17];
+        let rows = vec![1u16; 3 * MAX_PACKED_ROWS + 17];
         let mut histogram = Histogram::new(3);
         for part in rows.chunks(50_000) {
-            histogram.add(&binned, &[0, pack(-UNITS, UNITS)], part, &Features::All);
+            histogram.add(&binned, &[0, pack(-MAX_QUANTIZED, MAX_QUANTIZED)], part, &HistogramFeatures::All);
         }
-        let sum = i64::from(UNITS) * rows.len() as i64;
+        let sum = i64::from(MAX_QUANTIZED) * rows.len() as i64;
         let cell = usize::from(binned.column(2)[1]);
         assert_eq!(pairs_of(histogram)[2 * CELLS + cell], [-sum, sum]);
     }

@@ -6,7 +6,7 @@ use super::model::TreeModel;
 
 /// The importance of one feature.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Importance {
+pub struct FeatureImportance {
     /// The total gain of its splits.
     pub gain: f64,
     /// The total weight of the training rows that reached its splits ([`super::tree::DecisionTree::cover`]).
@@ -16,14 +16,14 @@ pub struct Importance {
 }
 
 /// Returns the importance of each of the model's `features` features.
-pub fn importance(model: &TreeModel, features: usize) -> Vec<Importance> {
-    let mut out = vec![Importance::default(); features];
+pub fn importance(model: &TreeModel, features: usize) -> Vec<FeatureImportance> {
+    let mut out = vec![FeatureImportance::default(); features];
     for tree in &model.trees {
         for i in 0..tree.splits() {
-            if let Some(own) = out.get_mut(tree.feature[i] as usize) {
-                own.gain += tree.gain[i];
-                own.cover += tree.cover[i];
-                own.splits += 1;
+            if let Some(entry) = out.get_mut(tree.feature[i] as usize) {
+                entry.gain += tree.gain[i];
+                entry.cover += tree.cover[i];
+                entry.splits += 1;
             }
         }
     }

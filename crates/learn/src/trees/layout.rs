@@ -4,14 +4,14 @@
 use std::ops::Range;
 
 use crate::algorithm::LearnError;
-use crate::kernels::{Design, Level};
-use crate::shard::{EncodedShard, Schema};
+use crate::kernels::{DesignMatrix, SimdLevel};
+use crate::shard::{EncodedSchema, EncodedShard};
 
-use super::bins::{Bins, bin_column};
+use super::bins::{BinMappers, bin_column};
 use super::sparse::layout::SparseBins;
 
 /// The number of one-byte bins in a 64-bit word.
-pub const PER_WORD: usize = 8;
+pub const BINS_PER_WORD: usize = 8;
 
 /// Rows that are transposed together, so that their output stays in the CPU cache.
 const TILE_ROWS: usize = 512;
@@ -19,41 +19,47 @@ const TILE_ROWS: usize = 512;
 /// One aligned cache line, so that a row spans as few lines as possible.
 #[derive(Debug, Clone, Copy)]
 #[repr(align(64))]
-struct Line([u64; 8]);
+struct CacheLine([u64; 8]);
 
 /// The number of words in half a cache line. Histograms process this many words per chunk of rows.
-pub(super) const HALF: usize = 4;
+pub(super) const HALF_LINE_WORDS: usize = 4;
 
 /// Returns the mask with which a feature's bins are XORed in the row-major layout, to avoid cache conflict misses.
 ///
 /// If most rows have the same bin in many features (missing values or zeros), those histogram cells would be a power of
 /// two apart and evict each other. The mask permutes whole cache lines of cells, so it is cheap to undo.
 #[inline(always)]
-pub(super) const fn turn(feature: usize) -> u8 {
+pub(super) const fn bin_swizzle(feature: usize) -> u8 {
     (feature / 2 % 16 * 8) as u8
 }
 
 /// The binned rows of a shard.
 #[derive(Debug)]
-pub struct Binned {
+pub struct BinnedShard {
     rows: usize,
     features: usize,
     /// The number of words per row.
     stride: usize,
-    lines: Vec<Line>,
+    lines: Vec<CacheLine>,
     columns: Vec<u8>,
     /// The bins of sparse features. If present, there are no dense features.
     sparse: Option<SparseBins>,
 }
 
-impl Binned {
+impl BinnedShard {
     /// Bins the first `rows` rows of a shard.
     ///
     /// # Errors
     /// Returns an error if the shard does not match the schema.
-    pub fn new(level: Level, schema: &Schema, bins: &Bins, shard: &EncodedShard, rows: usize) -> Result<Self, LearnError> {
+    pub fn new(
+        level: SimdLevel,
+        schema: &EncodedSchema,
+        bins: &BinMappers,
+        shard: &EncodedShard,
+        rows: usize,
+    ) -> Result<Self, LearnError> {
         if let Some(columns) = &bins.sparse {
-            return Ok(Self::from_sparse(rows, SparseBins::new(&Design::new(schema, shard, 0..rows)?, bins, columns)));
+            return Ok(Self::from_sparse(rows, SparseBins::new(&DesignMatrix::new(schema, shard, 0..rows)?, bins, columns)));
         }
         let features = bins.features.len();
         let mut columns = vec![0; rows * features];
@@ -63,9 +69,9 @@ impl Binned {
             let Some(column) = shard.columns.get(source) else {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
-            bin_column(level, feature, column, out).map_err(|what| {
+            bin_column(level, feature, column, out).map_err(|problem| {
                 let name = schema.features.get(source).map_or("", |f| f.name.as_str());
-                LearnError::Data(format!("column `{name}` of shard {}: {what}", shard.index))
+                LearnError::Data(format!("column `{name}` of shard {}: {problem}", shard.index))
             })?;
         }
         Ok(Self::from_columns(rows, features, columns))
@@ -74,9 +80,9 @@ impl Binned {
     /// Builds the row-major layout from the column-major one, which is the only one that is spilled.
     pub(super) fn from_columns(rows: usize, features: usize, columns: Vec<u8>) -> Self {
         let stride = stride(features);
-        let mut lines = vec![Line([0; 8]); (rows * stride).div_ceil(8)];
+        let mut lines = vec![CacheLine([0; 8]); (rows * stride).div_ceil(8)];
         for first in (0..rows).step_by(TILE_ROWS) {
-            for (w, group) in columns.chunks(rows * PER_WORD).enumerate() {
+            for (w, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
                 transpose(group, rows, first..rows.min(first + TILE_ROWS), w, stride, &mut lines);
             }
         }
@@ -111,7 +117,7 @@ impl Binned {
     /// Returns the row-major bins. Byte `j % 8` of word `stride * row + j / 8` is the bin of feature `j`, XORed with
     /// [`bin_swizzle`].
     pub(super) fn words(&self) -> &[u64] {
-        flat(&self.lines)
+        flatten_lines(&self.lines)
     }
 
     /// Returns the bins of one feature.
@@ -127,7 +133,7 @@ impl Binned {
     /// Returns the bin of a feature in one row.
     #[inline(always)]
     pub fn bin(&self, row: usize, feature: usize) -> u8 {
-        (self.words()[row * self.stride + feature / PER_WORD] >> (feature % PER_WORD * 8)) as u8 ^ turn(feature)
+        (self.words()[row * self.stride + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) as u8 ^ bin_swizzle(feature)
     }
 
     /// Returns the heap size in bytes.
@@ -137,7 +143,7 @@ impl Binned {
 }
 
 /// Reinterprets cache lines as a slice of words.
-fn flat(lines: &[Line]) -> &[u64] {
+fn flatten_lines(lines: &[CacheLine]) -> &[u64] {
     // SAFETY: a `CacheLine` is exactly eight words, with stricter alignment and no padding.
     unsafe { std::slice::from_raw_parts(lines.as_ptr().cast(), lines.len() * 8) }
 }
@@ -145,20 +151,20 @@ fn flat(lines: &[Line]) -> &[u64] {
 /// Returns the padded number of words per row. Short rows never straddle cache lines, and longer ones rarely do more
 /// than they must, at a small cost in memory.
 fn stride(features: usize) -> usize {
-    let words = features.div_ceil(PER_WORD).max(1);
-    if words <= HALF { words.next_power_of_two() } else { words.next_multiple_of(2) }
+    let words = features.div_ceil(BINS_PER_WORD).max(1);
+    if words <= HALF_LINE_WORDS { words.next_power_of_two() } else { words.next_multiple_of(2) }
 }
 
 /// Transposes the rows `tile` of up to eight columns into word `w` of each row.
-fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, w: usize, stride: usize, lines: &mut [Line]) {
+fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, w: usize, stride: usize, lines: &mut [CacheLine]) {
     static ZEROS: [u8; TILE_ROWS] = [0; TILE_ROWS];
     let count = columns.len() / rows;
-    let turned = (0..count).fold(0, |word, k| word | u64::from(turn(w * PER_WORD + k)) << (8 * k));
+    let swizzle_mask = (0..count).fold(0, |word, k| word | u64::from(bin_swizzle(w * BINS_PER_WORD + k)) << (8 * k));
     let column = |k: usize| if k < count { &columns[k * rows..][tile.clone()] } else { &ZEROS[..tile.len()] };
-    let columns: [(&[[u8; 8]], &[u8]); PER_WORD] = std::array::from_fn(|k| column(k).as_chunks());
+    let columns: [(&[[u8; 8]], &[u8]); BINS_PER_WORD] = std::array::from_fn(|k| column(k).as_chunks());
     let mut store = |row: usize, word: u64| {
         let at = (tile.start + row) * stride + w;
-        lines[at / 8].0[at % 8] = word ^ turned;
+        lines[at / 8].0[at % 8] = word ^ swizzle_mask;
     };
     let blocks = tile.len() / 8;
     for block in 0..blocks {
@@ -193,7 +199,7 @@ mod tests {
         for (rows, features) in [(0, 3), (1, 1), (7, 8), (8, 9), (TILE_ROWS, 28), (2 * TILE_ROWS + 13, 43), (5, 0)] {
             let bin = |row: usize, feature: usize| (row * 31 + feature * 101 + row / 7) as u8;
             let columns = (0..features).flat_map(|feature| (0..rows).map(move |row| bin(row, feature))).collect();
-            let binned = Binned::from_columns(rows, features, columns);
+            let binned = BinnedShard::from_columns(rows, features, columns);
             for (row, feature) in (0..rows).flat_map(|row| (0..features).map(move |feature| (row, feature))) {
                 assert_eq!(binned.bin(row, feature), bin(row, feature), "row {row}, feature {feature}");
             }

@@ -24,56 +24,56 @@
 //! * Gradients: [`gradients`] for pointwise losses, and [`ranking_gradients`] for learning to rank.
 //! * Training: [`boosting`] implements [`crate::algorithm::Algorithm`] for an [`objective`].
 
-mod ahead;
+mod active_trees;
 pub mod batch;
-mod beginning;
+mod best_first_lookahead;
+pub mod bin_edges;
+pub mod bin_sample;
+pub mod binned_tree;
 pub mod bins;
 pub mod boosting;
-pub mod category;
-pub mod classes;
-mod compared;
+pub mod categorical_split;
+pub mod dataset_statistics;
 pub mod dropout;
-pub mod edges;
-pub mod exact;
+pub mod exact_sum;
 pub mod exchange;
-pub mod few;
-pub mod grown;
+pub mod feature_partitions;
+mod gain_prefilter;
+pub mod gini_split;
+pub mod gradients;
 pub mod growth;
 pub mod histogram;
 pub mod importance;
+mod initialization;
 pub mod layout;
-pub mod local;
 pub mod model;
-mod numbers;
+pub mod node_sums;
+mod numeric_traversal;
 pub mod objective;
-pub mod outlook;
 pub mod params;
 pub mod partial;
 pub mod partition;
-pub mod queries;
-pub mod ranges;
+pub(crate) mod predict_f32;
+pub mod quantile_leaves;
+mod quantile_steps;
+pub mod ranking_gradients;
 pub mod remote;
-pub mod renewal;
-mod renewing;
 mod rounds;
-pub mod sample;
-mod scored;
-mod screen;
+mod scored_shard;
 pub mod shap;
-mod sieve;
-pub(crate) mod single;
-pub mod slopes;
+pub mod shard_state;
+mod simd_traversal;
+pub mod small_node_rows;
 pub mod sparse;
 pub mod split;
-pub mod sums;
-pub mod survey;
+mod split_inputs;
 pub mod tree;
+pub mod trial_pruning;
 pub mod wire;
-mod work;
 
 /// The number of histogram cells per feature: 255 value bins and one bin for missing values.
 pub const CELLS: usize = 256;
 /// The maximum number of value bins per feature.
-pub const MOST_BINS: usize = CELLS - 1;
+pub const MAX_BINS: usize = CELLS - 1;
 /// The maximum number of rows per shard, because row indices are 16-bit.
-pub const MOST_ROWS: usize = 1 << 16;
+pub const MAX_SHARD_ROWS: usize = 1 << 16;

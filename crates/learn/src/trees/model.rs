@@ -7,35 +7,35 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::algorithm::LearnError;
-use crate::kernels::Level;
-use crate::model::{Kind, Score, Task};
-use crate::shard::{EncodedShard, Schema};
+use crate::kernels::SimdLevel;
+use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::shard::{EncodedSchema, EncodedShard};
 
-use super::boosting::Begin;
-use super::compared::{Compared, NO_SLOT};
-use super::grown::Grown;
-use super::importance::{Importance, importance};
-use super::numbers::Numbers;
-use super::objective::{Link, Objective};
-use super::sieve::{LEAST_ROWS, Sieves};
-use super::single;
+use super::binned_tree::BinnedTree;
+use super::boosting::BoostingInit;
+use super::importance::{FeatureImportance, importance};
+use super::numeric_traversal::NumericTree;
+use super::objective::{LinkFunction, TreeObjective};
+use super::predict_f32;
+use super::simd_traversal::{MIN_SIMD_ROWS, SimdEnsemble};
 use super::sparse::predict::SparseScorer;
-use super::tree::Tree;
+use super::split_inputs::{NO_CATEGORY, SplitInputEncoder};
+use super::tree::DecisionTree;
 
 /// The number of rows that are scored together.
-pub(super) const ROWS: usize = 64;
+pub(super) const BLOCK_ROWS: usize = 64;
 
 /// An additive ensemble of decision trees.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TreeModel {
     /// The prediction task.
-    pub task: Task,
+    pub task: PredictionTask,
     /// The function that converts raw scores to predictions.
-    pub link: Link,
+    pub link: LinkFunction,
     /// The base score of each output.
     pub base: Vec<f64>,
     /// The trees, in the order in which they are added. Tree `i` contributes to output `i % outputs`.
-    pub trees: Vec<Tree>,
+    pub trees: Vec<DecisionTree>,
     /// Whether inputs, scores and predictions are rounded to `f32` after every operation, to match the library that an
     /// imported model comes from ([`super::predict_f32`]).
     #[serde(default)]
@@ -47,13 +47,13 @@ pub struct TreeModel {
 impl Serialize for TreeModel {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let Self { task, link, base, trees, single } = self;
-        let says_single = *single || !to.is_human_readable();
-        let mut fields = to.serialize_struct("TreeModel", 4 + usize::from(says_single))?;
+        let has_single_field = *single || !to.is_human_readable();
+        let mut fields = to.serialize_struct("TreeModel", 4 + usize::from(has_single_field))?;
         fields.serialize_field("task", task)?;
         fields.serialize_field("link", link)?;
         fields.serialize_field("base", base)?;
         fields.serialize_field("trees", trees)?;
-        if says_single {
+        if has_single_field {
             fields.serialize_field("single", single)?;
         }
         fields.end()
@@ -65,18 +65,23 @@ impl TreeModel {
     ///
     /// # Errors
     /// Returns an error if a leaf value is not finite.
-    pub fn new(objective: Objective, begin: &Begin, grown: &[Grown], factor: f64) -> Result<Self, LearnError> {
-        let mut trees: Vec<Tree> = grown.iter().map(|tree| Tree::new(tree, &begin.bins)).collect();
+    pub fn new(
+        objective: TreeObjective,
+        init: &BoostingInit,
+        binned_trees: &[BinnedTree],
+        factor: f64,
+    ) -> Result<Self, LearnError> {
+        let mut trees: Vec<DecisionTree> = binned_trees.iter().map(|tree| DecisionTree::new(tree, &init.bins)).collect();
         trees.iter_mut().flat_map(|t| &mut t.value).for_each(|v| *v *= factor);
         if trees.iter().any(|t| t.value.iter().any(|v| !v.is_finite())) {
             return Err(LearnError::Data("leaf values overflow: scale the target, or set `l2` above 0".into()));
         }
-        Ok(Self { task: objective.task(), link: objective.link(), base: begin.base.clone(), trees, single: false })
+        Ok(Self { task: objective.task(), link: objective.link(), base: init.base.clone(), trees, single: false })
     }
 
     /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `earlier` is `None`.
     #[must_use]
-    pub fn after(self, earlier: Option<&Self>) -> Self {
+    pub fn with_warm_start(self, earlier: Option<&Self>) -> Self {
         match earlier {
             None => self,
             Some(earlier) => {
@@ -95,18 +100,20 @@ impl TreeModel {
     ///
     /// # Errors
     /// Returns an error if the number of outputs differs, or a tree is malformed or refers to an unknown feature.
-    pub fn check(&self, schema: &Schema) -> Result<(), LearnError> {
+    pub fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         schema.check_unmixed("trees")?;
         let (features, classes) = (schema.count_inputs(), schema.classes.len());
-        if self.outputs() != if self.task == Task::Multiclass { classes } else { 1 } {
+        if self.outputs() != if self.task == PredictionTask::Multiclass { classes } else { 1 } {
             let outputs = self.outputs();
-            return Err(LearnError::Data(format!("the model has {outputs} scores per row, but its schema has {classes} classes")));
+            return Err(LearnError::Data(format!(
+                "the model has {outputs} scores per row, but its schema has {classes} classes"
+            )));
         }
-        match self.trees.iter().position(|t| !t.is_sound(features)) {
+        match self.trees.iter().position(|t| !t.is_valid(features)) {
             None => Ok(()),
-            Some(i) => {
-                Err(LearnError::Data(format!("tree {i} of the model is corrupt or refers to a feature outside the model's {features} features")))
-            }
+            Some(i) => Err(LearnError::Data(format!(
+                "tree {i} of the model is corrupt or refers to a feature outside the model's {features} features"
+            ))),
         }
     }
 
@@ -115,26 +122,26 @@ impl TreeModel {
     ///
     /// # Panics
     /// Panics if the shard does not match the schema that the model was checked against.
-    pub fn scores(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
+    pub fn scores(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
         if schema.is_sparse() {
             return SparseScorer::new(self, schema, trees).margins(shard, rows);
         }
-        Opened::new(self, Level::detect(), schema, trees).margins(shard, rows)
+        TreeScorer::new(self, SimdLevel::detect(), schema, trees).margins(shard, rows)
     }
 
     /// Returns the leaf index of each row in each tree, in row-major order.
     ///
     /// # Panics
     /// See [`TreeModel::scores`].
-    pub fn leaves(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
+    pub fn leaves(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
         let count = self.trees.len();
         if schema.is_sparse() {
             return SparseScorer::new(self, schema, count).leaves(shard, rows);
         }
         let mut out = vec![0; rows.len() * count];
-        let compared = Compared::new(self, self.trees.len(), schema.features.len());
-        let walkers: Vec<Walker> = compared.trees.iter().map(Walker::new).collect();
-        blocks(&compared, schema, shard, rows, |first, block| {
+        let encoder = SplitInputEncoder::new(self, self.trees.len(), schema.features.len());
+        let walkers: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
+        for_each_block(&encoder, schema, shard, rows, |first, block| {
             for (t, walker) in walkers.iter().enumerate() {
                 let leaves = walker.leaves(block);
                 for (row, leaf) in leaves[..block.rows].iter().enumerate() {
@@ -150,7 +157,7 @@ impl TreeModel {
     ///
     /// # Panics
     /// See [`TreeModel::scores`].
-    pub fn staged(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+    pub fn staged_scores(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let leaves = self.leaves(schema, shard, rows.clone());
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let outputs = self.outputs();
@@ -171,48 +178,49 @@ impl TreeModel {
 }
 
 /// A tree ensemble prepared for fast prediction on dense features.
-pub(crate) struct Opened {
-    schema: Schema,
+pub(crate) struct TreeScorer {
+    schema: EncodedSchema,
     base: Vec<f64>,
-    link: Link,
+    link: LinkFunction,
     single: bool,
-    compared: Compared<'static>,
-    walkers: Vec<Walker>,
+    encoder: SplitInputEncoder<'static>,
+    walkers: Vec<TreeTraversal>,
     /// The SIMD form of the trees for large batches, if they qualify.
-    sieves: Option<Sieves>,
-    level: Level,
+    simd_trees: Option<SimdEnsemble>,
+    level: SimdLevel,
 }
 
-impl Opened {
+impl TreeScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
-    fn new(model: &TreeModel, level: Level, schema: &Schema, trees: usize) -> Self {
-        let sieves = if model.single { None } else { Sieves::new(&model.trees[..trees.min(model.trees.len())], schema) };
-        let compared = Compared::new(model, trees, schema.features.len());
-        let walkers = compared.trees.iter().map(Walker::new).collect();
-        let schema = Schema { features: schema.features.clone(), classes: Vec::new() };
+    fn new(model: &TreeModel, level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
+        let simd_trees =
+            if model.single { None } else { SimdEnsemble::new(&model.trees[..trees.min(model.trees.len())], schema) };
+        let encoder = SplitInputEncoder::new(model, trees, schema.features.len());
+        let walkers = encoder.trees.iter().map(TreeTraversal::new).collect();
+        let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
         Self {
             schema,
             base: model.base.clone(),
             link: model.link,
             single: model.single,
-            compared: compared.without_trees(),
+            encoder: encoder.without_trees(),
             walkers,
-            sieves,
+            simd_trees,
             level,
         }
     }
 }
 
-impl Score for Opened {
+impl ModelScorer for TreeScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let outputs = self.base.len();
         let mut out: Vec<f64> = rows.clone().flat_map(|row| self.base.iter().map(move |base| base + offset(row))).collect();
-        if let Some(sieves) = self.sieves.as_ref().filter(|_| rows.len() >= LEAST_ROWS) {
-            sieves.add(self.level, shard, rows, outputs, &mut out);
+        if let Some(simd_trees) = self.simd_trees.as_ref().filter(|_| rows.len() >= MIN_SIMD_ROWS) {
+            simd_trees.add(self.level, shard, rows, outputs, &mut out);
             return out;
         }
-        blocks(&self.compared, &self.schema, shard, rows, |first, block| {
+        for_each_block(&self.encoder, &self.schema, shard, rows, |first, block| {
             for (t, walker) in self.walkers.iter().enumerate() {
                 let leaves = walker.leaves(block);
                 let scores = out[first * outputs + t % outputs..].iter_mut().step_by(outputs);
@@ -226,7 +234,7 @@ impl Score for Opened {
 
     fn link(&self, scores: &mut [f64]) {
         match self.single {
-            true => single::predict(self.link, scores, self.base.len()),
+            true => predict_f32::predict(self.link, scores, self.base.len()),
             false => self.link.predict(scores, self.base.len()),
         }
     }
@@ -238,71 +246,73 @@ fn rounded(single: bool, sum: f64) -> f64 {
     if single { f64::from(sum as f32) } else { sum }
 }
 
-impl Kind for TreeModel {
-    fn task(&self) -> Task {
+impl ModelKind for TreeModel {
+    fn task(&self) -> PredictionTask {
         self.task
     }
 
-    fn check(&self, schema: &Schema) -> Result<(), LearnError> {
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         TreeModel::check(self, schema)
     }
 
-    fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score> {
+    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         if schema.is_sparse() {
             return Box::new(SparseScorer::new(self, schema, self.trees.len()));
         }
-        Box::new(Opened::new(self, level, schema, self.trees.len()))
+        Box::new(TreeScorer::new(self, level, schema, self.trees.len()))
     }
 
-    fn importances(&self, schema: &Schema) -> Option<BTreeMap<String, Importance>> {
+    fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
         let mut all = importance(self, schema.count_inputs()).into_iter();
         let mut named = BTreeMap::new();
         for feature in &schema.features {
             let is_sparse = feature.kind.is_sparse();
-            let own = all.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
-            let name = |slot: usize| if is_sparse { feature.slot_name(slot) } else { feature.name.clone() };
-            named.extend(own.filter(|(_, importance)| importance.splits > 0).map(|(slot, importance)| (name(slot), importance)));
+            let importances = all.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
+            let name = |slot: usize| if is_sparse { feature.expanded_name(slot) } else { feature.name.clone() };
+            named.extend(
+                importances.filter(|(_, importance)| importance.splits > 0).map(|(slot, importance)| (name(slot), importance)),
+            );
         }
         Some(named)
     }
 }
 
 /// Calls `visit` with each encoded block of `rows` and its offset from the start of the range.
-fn blocks(
-    compared: &Compared<'_>,
-    schema: &Schema,
+fn for_each_block(
+    encoder: &SplitInputEncoder<'_>,
+    schema: &EncodedSchema,
     shard: &EncodedShard,
     rows: Range<usize>,
-    mut with: impl FnMut(usize, &Block),
+    mut visit: impl FnMut(usize, &RowBlock),
 ) {
     let features = schema.features.len();
-    let mut block = Block { features, rows: 0, values: vec![0; ROWS * features] };
-    for first in rows.clone().step_by(ROWS) {
-        block.fill(compared, schema, shard, first..rows.end.min(first + ROWS));
-        with(first - rows.start, &block);
+    let mut block = RowBlock { features, rows: 0, values: vec![0; BLOCK_ROWS * features] };
+    for first in rows.clone().step_by(BLOCK_ROWS) {
+        block.fill(encoder, schema, shard, first..rows.end.min(first + BLOCK_ROWS));
+        visit(first - rows.start, &block);
     }
 }
 
 /// A row-major block of feature values, encoded by [`SplitInputEncoder`].
-struct Block {
+struct RowBlock {
     features: usize,
     rows: usize,
     values: Vec<u32>,
 }
 
-impl Block {
-    fn fill(&mut self, compared: &Compared<'_>, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) {
+impl RowBlock {
+    fn fill(&mut self, encoder: &SplitInputEncoder<'_>, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) {
         self.rows = rows.len();
         for j in 0..self.features {
-            compared.values(schema, shard, j, rows.clone(), self.values[j..].iter_mut().step_by(self.features));
+            encoder.encode_values(schema, shard, j, rows.clone(), self.values[j..].iter_mut().step_by(self.features));
         }
     }
 }
 
 /// Returns whether a value from [`SplitInputEncoder::encode_values`] goes left at a split.
-pub(super) fn goes_left(tree: &Tree, split: usize, bits: u32) -> bool {
+pub(super) fn goes_left(tree: &DecisionTree, split: usize, bits: u32) -> bool {
     let x = f32::from_bits(bits);
-    let missing = if tree.categorical[split] { bits == NO_SLOT } else { x.is_nan() };
+    let missing = if tree.categorical[split] { bits == NO_CATEGORY } else { x.is_nan() };
     if missing {
         tree.missing_left[split]
     } else if tree.categorical[split] {
@@ -314,7 +324,7 @@ pub(super) fn goes_left(tree: &Tree, split: usize, bits: u32) -> bool {
 
 /// A node in traversal form. A leaf is its own child.
 #[derive(Clone, Copy)]
-struct Step {
+struct TraversalNode {
     threshold: f32,
     /// The feature index, with the flags `MISSING_LEFT` and `CATEGORICAL` in the top bits. For a categorical split, the
     /// bits of `threshold` hold the offset of its bitset.
@@ -326,22 +336,22 @@ struct Step {
 /// The flag for splits that send missing values left.
 const MISSING_LEFT: u32 = 1 << 31;
 /// The flag for categorical splits.
-const CATEGORIES: u32 = 1 << 30;
+const CATEGORICAL: u32 = 1 << 30;
 /// The mask for the feature index.
-const COLUMN: u32 = CATEGORIES - 1;
+const FEATURE_MASK: u32 = CATEGORICAL - 1;
 
 /// The concatenated bitsets of the categories that go left at each split.
 ///
 /// Each set starts with a word that holds the bit position to which all larger categories are clamped. Category `c` is
 /// bit `c + 1`, so the missing category wraps to bit 0. The first set is empty.
-struct Sets(Vec<u64>);
+struct CategoryBitsets(Vec<u64>);
 
-impl Sets {
+impl CategoryBitsets {
     /// Appends a set, and returns its offset.
     fn push(&mut self, slots: &[u32], missing_left: bool) -> u32 {
-        let (at, most) = (self.0.len(), slots.iter().max().map_or(0, |slot| slot + 1) + 1);
-        self.0.push(u64::from(most));
-        self.0.resize(at + 2 + most as usize / 64, 0);
+        let (at, limit) = (self.0.len(), slots.iter().max().map_or(0, |slot| slot + 1) + 1);
+        self.0.push(u64::from(limit));
+        self.0.resize(at + 2 + limit as usize / 64, 0);
         let bits = &mut self.0[at + 1..];
         bits[0] |= u64::from(missing_left);
         slots.iter().map(|slot| slot + 1).for_each(|place| bits[place as usize / 64] |= 1 << (place % 64));
@@ -349,92 +359,93 @@ impl Sets {
     }
 
     #[inline(always)]
-    fn has(&self, at: u32, slot: u32) -> bool {
-        let place = u64::from(slot.wrapping_add(1)).min(self.0[at as usize]);
-        self.0[at as usize + 1 + place as usize / 64] >> (place % 64) & 1 == 1
+    fn contains(&self, at: u32, slot: u32) -> bool {
+        let position = u64::from(slot.wrapping_add(1)).min(self.0[at as usize]);
+        self.0[at as usize + 1 + position as usize / 64] >> (position % 64) & 1 == 1
     }
 }
 
 /// A tree in traversal form, with its splits numbered before its leaves.
-struct Walker {
+struct TreeTraversal {
     splits: u32,
     /// The leaf values.
     values: Vec<f64>,
     /// The specialized form for a tree without categorical splits.
-    numbers: Option<Numbers>,
+    numeric: Option<NumericTree>,
     /// The nodes of a tree with categorical splits.
-    steps: Vec<Step>,
-    sets: Sets,
+    nodes: Vec<TraversalNode>,
+    sets: CategoryBitsets,
 }
 
-impl Walker {
-    fn new(tree: &Tree) -> Self {
+impl TreeTraversal {
+    fn new(tree: &DecisionTree) -> Self {
         let splits = tree.splits();
-        let place = |child: i32| if child < 0 { splits as u32 + !child as u32 } else { child as u32 };
+        let node_index = |child: i32| if child < 0 { splits as u32 + !child as u32 } else { child as u32 };
         let values = tree.value.clone();
         if !tree.categorical.contains(&true) {
             return Self {
                 splits: splits as u32,
                 values,
-                numbers: Some(Numbers::new(tree)),
-                steps: Vec::new(),
-                sets: Sets(Vec::new()),
+                numeric: Some(NumericTree::new(tree)),
+                nodes: Vec::new(),
+                sets: CategoryBitsets(Vec::new()),
             };
         }
-        let (mut steps, mut sets) = (Vec::with_capacity(2 * splits + 1), Sets(vec![0; 2]));
+        let (mut steps, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryBitsets(vec![0; 2]));
         for i in 0..splits {
             let mut feature = tree.feature[i] | if tree.missing_left[i] { MISSING_LEFT } else { 0 };
-            let next = [place(tree.right[i]), place(tree.left[i])];
+            let next = [node_index(tree.right[i]), node_index(tree.left[i])];
             let mut threshold = tree.threshold[i] as f32;
             if tree.categorical[i] {
-                feature |= CATEGORIES;
+                feature |= CATEGORICAL;
                 threshold = f32::from_bits(sets.push(&tree.slots[i], tree.missing_left[i]));
             }
-            steps.push(Step { threshold, feature, next });
+            steps.push(TraversalNode { threshold, feature, next });
         }
         for leaf in splits as u32..=2 * splits as u32 {
-            steps.push(Step { threshold: 0.0, feature: 0, next: [leaf; 2] });
+            steps.push(TraversalNode { threshold: 0.0, feature: 0, next: [leaf; 2] });
         }
-        Self { splits: splits as u32, values, numbers: None, steps, sets }
+        Self { splits: splits as u32, values, numeric: None, nodes: steps, sets }
     }
 
     /// Returns the leaf index of every row in a block.
-    fn leaves(&self, block: &Block) -> [u32; ROWS] {
-        match &self.numbers {
+    fn leaves(&self, block: &RowBlock) -> [u32; BLOCK_ROWS] {
+        match &self.numeric {
             Some(numbers) => numbers.leaves(&block.values, block.features, block.rows),
-            None => self.leaves_by_set(block),
+            None => self.leaves_categorical(block),
         }
     }
 
     /// Traverses a tree with categorical splits. Such trees are very unbalanced, so rows are removed from the active
     /// list once they reach a leaf.
-    fn leaves_by_set(&self, block: &Block) -> [u32; ROWS] {
+    fn leaves_categorical(&self, block: &RowBlock) -> [u32; BLOCK_ROWS] {
         let splits = self.splits;
-        let mut at = [0; ROWS];
-        let mut open: [u16; ROWS] = std::array::from_fn(|row| row as u16);
+        let mut at = [0; BLOCK_ROWS];
+        let mut active: [u16; BLOCK_ROWS] = std::array::from_fn(|row| row as u16);
         let mut count = if splits == 0 { 0 } else { block.rows };
         while count > 0 {
-            let mut left = 0;
+            let mut remaining = 0;
             for i in 0..count {
-                let row = usize::from(open[i]);
-                let step = self.steps[at[row] as usize];
-                let bits = block.values[row * block.features + (step.feature & COLUMN) as usize];
+                let row = usize::from(active[i]);
+                let step = self.nodes[at[row] as usize];
+                let bits = block.values[row * block.features + (step.feature & FEATURE_MASK) as usize];
                 // Evaluate both kinds of split, because a branch on the kind would be unpredictable.
-                let is_set = step.feature & CATEGORIES != 0;
-                let set = if is_set { step.threshold.to_bits() } else { 0 };
-                let goes_left = (is_set & self.sets.has(set, bits)) | (!is_set & Self::goes_by_number(step, bits));
+                let is_categorical = step.feature & CATEGORICAL != 0;
+                let set = if is_categorical { step.threshold.to_bits() } else { 0 };
+                let goes_left =
+                    (is_categorical & self.sets.contains(set, bits)) | (!is_categorical & Self::numeric_goes_left(step, bits));
                 let next = step.next[usize::from(goes_left)];
                 at[row] = next;
-                open[left] = row as u16;
-                left += usize::from(next < splits);
+                active[remaining] = row as u16;
+                remaining += usize::from(next < splits);
             }
-            count = left;
+            count = remaining;
         }
         at.map(|node| node.saturating_sub(splits))
     }
 
     #[inline(always)]
-    fn goes_by_number(step: Step, bits: u32) -> bool {
+    fn numeric_goes_left(step: TraversalNode, bits: u32) -> bool {
         let x = f32::from_bits(bits);
         (x <= step.threshold) | (x.is_nan() & (step.feature & MISSING_LEFT != 0))
     }

@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::algorithm::LearnError;
-use crate::params::{Params, wrong};
-use crate::shard::{FeatureKind, Schema};
-use crate::suggest::nearest;
+use crate::parameter_reader::{ParameterReader, invalid_value_error};
+use crate::shard::{EncodedSchema, FeatureKind};
+use crate::suggest::closest_name;
 
-use super::batch::Limits;
-use super::dropout::{self, Dropout, Schedule};
+use super::batch::TreeBatchLimits;
+use super::dropout::{self, DartParams, DartSchedule};
 use super::model::TreeModel;
 
 /// The order in which nodes are split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Growth {
+pub enum GrowthPolicy {
     /// A level at a time.
     DepthWise,
     /// The leaf with the highest gain first.
@@ -25,7 +25,7 @@ pub enum Growth {
 
 /// The regularization and constraints that determine which splits are allowed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Regularization {
+pub struct SplitRegularization {
     /// The L1 penalty, which soft-thresholds a leaf's gradient sum.
     pub l1: f64,
     /// The L2 penalty, which is added to a leaf's Hessian sum.
@@ -45,29 +45,29 @@ pub struct Regularization {
     /// The minimum number of rows per group of categories in a high-cardinality split.
     pub min_data_per_group: u32,
     /// Whether `min_data_per_group` is lowered for small datasets. See [`SplitRegularization::for_row_count`].
-    pub fewer_per_group: bool,
+    pub is_group_size_adaptive: bool,
     /// The monotone constraint of each feature: 1 (non-decreasing), −1 (non-increasing) or 0. Empty means no
     /// constraints.
     pub monotone: Vec<i8>,
 }
 
 /// By default, `min_data_per_group` is capped at the number of training rows divided by this.
-const GROUP: u64 = 10;
+const GROUP_SIZE_DIVISOR: u64 = 10;
 
-impl Regularization {
+impl SplitRegularization {
     /// Adapts the settings to `rows` training rows. Unless the user set `min_data_per_group`, it is capped at a tenth
     /// of the rows, or at `min_samples_leaf` if that is larger.
     #[must_use]
-    pub fn of_rows(&self, rows: u64) -> Self {
-        let few = u32::try_from(rows / GROUP).unwrap_or(u32::MAX).max(self.min_samples_leaf);
-        let group = if self.fewer_per_group { self.min_data_per_group.min(few) } else { self.min_data_per_group };
-        Self { min_data_per_group: group, fewer_per_group: false, ..self.clone() }
+    pub fn for_row_count(&self, rows: u64) -> Self {
+        let cap = u32::try_from(rows / GROUP_SIZE_DIVISOR).unwrap_or(u32::MAX).max(self.min_samples_leaf);
+        let group = if self.is_group_size_adaptive { self.min_data_per_group.min(cap) } else { self.min_data_per_group };
+        Self { min_data_per_group: group, is_group_size_adaptive: false, ..self.clone() }
     }
 }
 
 /// The hyperparameters of a boosting or forest fit.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct TreeSettings {
     /// The random seed.
     pub seed: u64,
     /// Number of trees.
@@ -75,7 +75,7 @@ pub struct Settings {
     /// The shrinkage factor for leaf values.
     pub learning_rate: f64,
     /// The order in which nodes are split.
-    pub growth: Growth,
+    pub growth: GrowthPolicy,
     /// The maximum tree depth.
     pub max_depth: Option<u32>,
     /// The maximum number of leaves per tree.
@@ -93,7 +93,7 @@ pub struct Settings {
     /// Whether the trees are independent and averaged (a forest) rather than boosted.
     pub forest: bool,
     /// The number of classes that each tree of a forest handles at once. With 1, each output has its own trees.
-    pub together: usize,
+    pub classes_per_tree: usize,
     /// Whether rows are sampled with replacement, using a Poisson bootstrap with mean 1.
     pub bootstrap: bool,
     /// Interaction constraints: the sets of features that may appear on one path. Empty means no constraints.
@@ -103,37 +103,37 @@ pub struct Settings {
     /// Training is pruned if the validation loss is not expected to reach this value.
     pub give_up_above: Option<f64>,
     /// The DART dropout schedule, or `None` for plain boosting.
-    pub dropout: Option<Arc<Schedule>>,
+    pub dropout: Option<Arc<DartSchedule>>,
     /// The model to continue training from.
-    pub earlier: Option<Arc<TreeModel>>,
+    pub warm_start: Option<Arc<TreeModel>>,
     /// The regularization and split constraints.
-    pub regularization: Regularization,
+    pub regularization: SplitRegularization,
     /// The limits on the memory and message size of a step.
-    pub limits: Limits,
+    pub limits: TreeBatchLimits,
 }
 
-impl Settings {
+impl TreeSettings {
     /// Returns the index that seeds a tree's random choices. It continues after the trees of a warm-start model, as if
     /// both were one fit.
-    pub fn drawn(&self, tree: u32) -> u64 {
-        u64::from(tree) + self.earlier.as_ref().map_or(0, |model| model.trees.len() as u64)
+    pub fn tree_seed_index(&self, tree: u32) -> u64 {
+        u64::from(tree) + self.warm_start.as_ref().map_or(0, |model| model.trees.len() as u64)
     }
 
     /// Returns the index that seeds a round's random choices, like [`TreeSettings::tree_seed_index`].
-    pub fn drawn_round(&self, round: usize) -> u64 {
-        round as u64 + self.earlier.as_ref().map_or(0, |model| (model.trees.len() / model.outputs()) as u64)
+    pub fn round_seed_index(&self, round: usize) -> u64 {
+        round as u64 + self.warm_start.as_ref().map_or(0, |model| (model.trees.len() / model.outputs()) as u64)
     }
 }
 
 /// The maximum number of trees.
-pub const MOST_TREES: u32 = 100_000;
+pub const MAX_TREES: u32 = 100_000;
 /// The maximum tree depth.
-pub const MOST_DEPTH: u32 = 64;
+pub const MAX_DEPTH: u32 = 64;
 /// The maximum number of leaves per tree.
-pub const MOST_LEAVES: u32 = 1 << 16;
+pub const MAX_LEAVES: u32 = 1 << 16;
 
 /// Parameter names from other libraries that have no exact alias, each with a hint. Shared by all tree learners.
-pub const FOREIGN: &[(&str, &str)] = &[
+pub const MIGRATION_HINTS: &[(&str, &str)] = &[
     // In other libraries, this is an upper limit that need not be reached.
     ("max_iter", "use `trees` to set the number of trees"),
     ("alpha", "use `l1` for XGBoost's `alpha`; for LightGBM's, use `delta` (huber) or `probability` (quantile)"),
@@ -159,18 +159,18 @@ pub const FOREIGN: &[(&str, &str)] = &[
 ///
 /// # Errors
 /// Returns an error if a parameter is invalid.
-pub fn regularization(params: &Params<'_>, schema: &Schema) -> Result<Regularization, LearnError> {
-    Ok(Regularization {
+pub fn regularization(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<SplitRegularization, LearnError> {
+    Ok(SplitRegularization {
         l1: params.number("l1")?,
         l2: params.number("l2")?,
         min_child_weight: params.number("min_child_weight")?,
-        min_samples_leaf: params.whole("min_samples_leaf")?,
+        min_samples_leaf: params.integer("min_samples_leaf")?,
         min_split_gain: params.number("min_split_gain")?,
         cat_smooth: params.number("cat_smooth")?,
         cat_l2: params.number("cat_l2")?,
-        max_cat_threshold: params.whole("max_cat_threshold")?,
-        min_data_per_group: params.whole_if("min_data_per_group")?.unwrap_or(100),
-        fewer_per_group: params.get("min_data_per_group").is_none(),
+        max_cat_threshold: params.integer("max_cat_threshold")?,
+        min_data_per_group: params.optional_integer("min_data_per_group")?.unwrap_or(100),
+        is_group_size_adaptive: params.get("min_data_per_group").is_none(),
         monotone: monotone(params, schema)?,
     })
 }
@@ -179,48 +179,48 @@ pub fn regularization(params: &Params<'_>, schema: &Schema) -> Result<Regulariza
 ///
 /// # Errors
 /// Returns an error if a parameter is invalid.
-pub fn settings(params: &Params<'_>, schema: &Schema) -> Result<Settings, LearnError> {
-    let growth = params.choice("growth", &[("leaf_wise", Growth::LeafWise), ("depth_wise", Growth::DepthWise)])?;
+pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<TreeSettings, LearnError> {
+    let growth = params.choice("growth", &[("leaf_wise", GrowthPolicy::LeafWise), ("depth_wise", GrowthPolicy::DepthWise)])?;
     let (depth, leaves) = match growth {
-        Growth::LeafWise => (None, 31),
-        Growth::DepthWise => (Some(6), MOST_LEAVES),
+        GrowthPolicy::LeafWise => (None, 31),
+        GrowthPolicy::DepthWise => (Some(6), MAX_LEAVES),
     };
-    let (seed, trees) = (seed(params)?, params.whole("trees")?);
-    Ok(Settings {
+    let (seed, trees) = (seed(params)?, params.integer("trees")?);
+    Ok(TreeSettings {
         seed,
         trees,
         learning_rate: params.number("learning_rate")?,
         growth,
-        max_depth: params.whole_if("max_depth")?.or(depth),
-        max_leaves: params.whole_if("max_leaves")?.unwrap_or(leaves),
-        max_bins: params.whole("max_bins")? as usize,
+        max_depth: params.optional_integer("max_depth")?.or(depth),
+        max_leaves: params.optional_integer("max_leaves")?.unwrap_or(leaves),
+        max_bins: params.integer("max_bins")? as usize,
         subsample: params.number("subsample")?,
         colsample_bytree: params.number("colsample_bytree")?,
-        colsample_bynode: params.number_if("colsample_bynode")?.unwrap_or(1.0),
+        colsample_bynode: params.optional_number("colsample_bynode")?.unwrap_or(1.0),
         random_thresholds: false,
         forest: false,
-        together: 1,
+        classes_per_tree: 1,
         bootstrap: false,
         interactions: interactions(params, schema)?,
         early_stopping: early_stopping(params)?,
         give_up_above: None,
         dropout: dropout(params, seed, trees)?,
-        earlier: None,
+        warm_start: None,
         regularization: regularization(params, schema)?,
-        limits: Limits::default(),
+        limits: TreeBatchLimits::default(),
     })
 }
 
 /// Parses the random seed. The coordinator fills in the job's seed if the parameter is not set.
-pub fn seed(params: &Params<'_>) -> Result<u64, LearnError> {
-    if params.get("seed").is_some() { params.long("seed") } else { Ok(0) }
+pub fn seed(params: &ParameterReader<'_>) -> Result<u64, LearnError> {
+    if params.get("seed").is_some() { params.long_integer("seed") } else { Ok(0) }
 }
 
 /// Parses `boosting: dart` and its parameters.
-fn dropout(params: &Params<'_>, seed: u64, trees: u32) -> Result<Option<Arc<Schedule>>, LearnError> {
-    const OWN: [&str; 3] = ["drop_rate", "max_drop", "skip_drop"];
+fn dropout(params: &ParameterReader<'_>, seed: u64, trees: u32) -> Result<Option<Arc<DartSchedule>>, LearnError> {
+    const DART_PARAMETERS: [&str; 3] = ["drop_rate", "max_drop", "skip_drop"];
     if !params.choice("boosting", &[("gbdt", false), ("dart", true)])? {
-        return match OWN.iter().find(|name| params.get(name).is_some()) {
+        return match DART_PARAMETERS.iter().find(|name| params.get(name).is_some()) {
             Some(name) => Err(LearnError::param("boosting", format!("`{name}` requires `boosting: dart`"))),
             None => Ok(None),
         };
@@ -229,12 +229,15 @@ fn dropout(params: &Params<'_>, seed: u64, trees: u32) -> Result<Option<Arc<Sche
         let error = LearnError::param("early_stopping", "not supported with `boosting: dart`");
         return Err(error.hint("later trees change the weights of earlier ones"));
     }
-    if trees > dropout::MOST_TREES {
-        return Err(LearnError::param("trees", format!("must be at most {} with `boosting: dart`", dropout::MOST_TREES)));
+    if trees > dropout::MAX_DART_TREES {
+        return Err(LearnError::param("trees", format!("must be at most {} with `boosting: dart`", dropout::MAX_DART_TREES)));
     }
-    let dropout =
-        Dropout { rate: params.number("drop_rate")?, most: params.whole("max_drop")?, skip: params.number("skip_drop")? };
-    Ok(Some(Arc::new(Schedule::new(dropout, seed, trees))))
+    let dropout = DartParams {
+        rate: params.number("drop_rate")?,
+        max_drop: params.integer("max_drop")?,
+        skip: params.number("skip_drop")?,
+    };
+    Ok(Some(Arc::new(DartSchedule::new(dropout, seed, trees))))
 }
 
 /// Parses `early_stopping: {rounds: n}`, the number of rounds without an improvement in validation loss after which
@@ -242,51 +245,51 @@ fn dropout(params: &Params<'_>, seed: u64, trees: u32) -> Result<Option<Arc<Sche
 ///
 /// # Errors
 /// Returns an error if the value has a different form.
-pub fn early_stopping(params: &Params<'_>) -> Result<Option<u32>, LearnError> {
+pub fn early_stopping(params: &ParameterReader<'_>) -> Result<Option<u32>, LearnError> {
     let expected = "{rounds: positive integer} or false";
     let map = match params.get("early_stopping") {
         None | Some(Value::Null | Value::Bool(false)) => return Ok(None),
         Some(Value::Object(map)) if map.len() == 1 => map,
-        Some(other) => return Err(wrong("early_stopping", other, expected)),
+        Some(other) => return Err(invalid_value_error("early_stopping", other, expected)),
     };
     let rounds = map.get("rounds").and_then(Value::as_u64).and_then(|x| u32::try_from(x).ok()).filter(|&x| x > 0);
-    rounds.map(Some).ok_or_else(|| wrong("early_stopping", &Value::Object(map.clone()), expected))
+    rounds.map(Some).ok_or_else(|| invalid_value_error("early_stopping", &Value::Object(map.clone()), expected))
 }
 
 /// The maximum number of feature names listed in an error message.
-const NAMED: usize = 20;
+const MAX_LISTED_NAMES: usize = 20;
 
-fn some(names: Vec<&str>) -> String {
-    let named = names[..names.len().min(NAMED)].join(", ");
-    if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
+fn format_name_list(names: Vec<&str>) -> String {
+    let named = names[..names.len().min(MAX_LISTED_NAMES)].join(", ");
+    if names.len() > MAX_LISTED_NAMES { format!("{named} and {} more", names.len() - MAX_LISTED_NAMES) } else { named }
 }
 
 /// Returns the index of the feature `name`. Returns `None` if the schema is still empty, because names can only be
 /// checked later.
-fn column(parameter: &str, schema: &Schema, name: &str) -> Result<Option<usize>, LearnError> {
+fn find_feature(parameter: &str, schema: &EncodedSchema, name: &str) -> Result<Option<usize>, LearnError> {
     let found = schema.features.iter().position(|f| f.name == name);
     if found.is_some() || schema.features.is_empty() {
         return Ok(found);
     }
     let names = || schema.features.iter().map(|f| f.name.as_str());
-    let hint = match nearest(name, names()) {
+    let hint = match closest_name(name, names()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("features are {}", some(names().collect())),
+        None => format!("features are {}", format_name_list(names().collect())),
     };
     Err(LearnError::param(parameter, format!("there is no feature `{name}`")).hint(hint))
 }
 
-fn monotone(params: &Params<'_>, schema: &Schema) -> Result<Vec<i8>, LearnError> {
+fn monotone(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<i8>, LearnError> {
     let map = match params.get("monotone") {
         None | Some(Value::Null) => return Ok(Vec::new()),
         Some(Value::Object(map)) => map,
-        Some(other) => return Err(wrong("monotone", other, "a map from column to 1 or -1")),
+        Some(other) => return Err(invalid_value_error("monotone", other, "a map from column to 1 or -1")),
     };
     let mut out = vec![0; schema.features.len()];
     for (name, value) in map {
         let direction = value.as_i64().filter(|d| [-1, 0, 1].contains(d));
-        let direction = direction.ok_or_else(|| wrong("monotone", value, "1, -1 or 0"))? as i8;
-        let Some(at) = column("monotone", schema, name)? else { continue };
+        let direction = direction.ok_or_else(|| invalid_value_error("monotone", value, "1, -1 or 0"))? as i8;
+        let Some(at) = find_feature("monotone", schema, name)? else { continue };
         out[at] = match schema.features[at].kind {
             // Trees split on the unscaled column, so a negative scale reverses the direction.
             FeatureKind::Numeric { scale, .. } if scale < 0.0 => -direction,
@@ -300,20 +303,21 @@ fn monotone(params: &Params<'_>, schema: &Schema) -> Result<Vec<i8>, LearnError>
     Ok(out)
 }
 
-fn interactions(params: &Params<'_>, schema: &Schema) -> Result<Vec<Vec<u32>>, LearnError> {
+fn interactions(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<Vec<u32>>, LearnError> {
     let expected = "a list of lists of columns";
     let groups = match params.get("interactions") {
         None | Some(Value::Null) => return Ok(Vec::new()),
         Some(Value::Array(groups)) => groups,
-        Some(other) => return Err(wrong("interactions", other, expected)),
+        Some(other) => return Err(invalid_value_error("interactions", other, expected)),
     };
     let mut out = Vec::new();
     for group in groups {
-        let names = group.as_array().filter(|g| !g.is_empty()).ok_or_else(|| wrong("interactions", group, expected))?;
+        let names =
+            group.as_array().filter(|g| !g.is_empty()).ok_or_else(|| invalid_value_error("interactions", group, expected))?;
         let mut columns = Vec::new();
         for name in names {
-            let name = name.as_str().ok_or_else(|| wrong("interactions", name, expected))?;
-            columns.extend(column("interactions", schema, name)?.map(|at| at as u32));
+            let name = name.as_str().ok_or_else(|| invalid_value_error("interactions", name, expected))?;
+            columns.extend(find_feature("interactions", schema, name)?.map(|at| at as u32));
         }
         out.push(columns);
     }

@@ -3,38 +3,38 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{Merge, keep_least};
+use crate::algorithm::{MergeablePartial, keep_smallest_error};
 use crate::parallel::map_in_pool;
 
-use super::exact::ExactSum;
+use super::bin_sample::ColumnSample;
+use super::dataset_statistics::TreeDatasetStatistics;
+use super::exact_sum::ExactSum;
 use super::histogram::Histogram;
-use super::renewal::Counts;
-use super::sample::Keys;
-use super::split::Scale;
-use super::survey::Survey;
+use super::quantile_leaves::ResidualHistogram;
+use super::split::GradientScale;
 
 /// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Partial {
+pub enum TreePartial {
     /// The dataset statistics.
-    Survey(Survey),
+    Survey(TreeDatasetStatistics),
     /// The sampled values of each requested column.
-    Sample(Vec<Keys>),
+    Sample(Vec<ColumnSample>),
     /// The gradient statistics and losses.
-    Slopes(Extent),
+    Slopes(GradientStatistics),
     /// The histograms of the requested nodes, tree by tree.
     Level(#[serde(with = "super::wire::list")] Vec<Histogram>),
     /// The exact leaf sums, tree by tree.
     Leaves(Vec<LeafSum>),
     /// The residual histogram of each leaf.
-    Counts(Vec<Counts>),
+    Counts(Vec<ResidualHistogram>),
     /// An error, such as a shard that does not match the schema.
     Fault(String),
 }
 
 /// The range and spread of the gradients of a set of rows, and their losses.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Extent {
+pub struct GradientStatistics {
     /// The maximum |gradient| and maximum Hessian of each output.
     pub most: Vec<[f32; 2]>,
     /// Whether any gradient or Hessian is not finite.
@@ -62,30 +62,30 @@ pub struct LeafSum {
 }
 
 /// 2⁴⁰.
-const FINE: f64 = 1_099_511_627_776.0;
+const FIXED_POINT_SCALE: f64 = 1_099_511_627_776.0;
 
 /// Returns the smallest power of two that is greater than the positive number `x`.
-fn above(x: f64) -> f64 {
+fn power_of_two_above(x: f64) -> f64 {
     f64::from_bits(((x.to_bits() >> 52) + 1) << 52)
 }
 
 impl LeafSum {
     /// Returns the factors that convert gradients and Hessians to fixed point.
-    pub fn factors(scale: Scale) -> [f64; 2] {
-        let factor = |most: f64| if most > 0.0 { FINE / above(most) } else { 0.0 };
+    pub fn factors(scale: GradientScale) -> [f64; 2] {
+        let factor = |max: f64| if max > 0.0 { FIXED_POINT_SCALE / power_of_two_above(max) } else { 0.0 };
         [factor(scale.gradient), factor(scale.hessian)]
     }
 
     /// Converts the gradient and Hessian sums back to floating point.
-    pub fn real(self, scale: Scale) -> [f64; 2] {
-        let real = |sum: i128, most: f64| if most > 0.0 { sum as f64 * (above(most) / FINE) } else { 0.0 };
+    pub fn dequantize(self, scale: GradientScale) -> [f64; 2] {
+        let real = |sum: i128, max: f64| if max > 0.0 { sum as f64 * (power_of_two_above(max) / FIXED_POINT_SCALE) } else { 0.0 };
         [real(self.gradient, scale.gradient), real(self.hessian, scale.hessian)]
     }
 }
 
-impl Extent {
+impl GradientStatistics {
     /// Returns whether both have the same number of outputs.
-    fn is_like(&self, other: &Self) -> bool {
+    fn has_same_shape(&self, other: &Self) -> bool {
         self.most.len() == other.most.len() && self.spread.len() == other.spread.len()
     }
 
@@ -97,7 +97,7 @@ impl Extent {
     }
 }
 
-impl Merge for Extent {
+impl MergeablePartial for GradientStatistics {
     fn merge(&mut self, right: Self) {
         for (a, b) in self.most.iter_mut().flatten().zip(right.most.into_iter().flatten()) {
             *a = if b > *a { b } else { *a };
@@ -109,29 +109,29 @@ impl Merge for Extent {
     }
 }
 
-impl Merge for Partial {
-    fn settle(&mut self) {
-        if let Partial::Level(histograms) = self {
+impl MergeablePartial for TreePartial {
+    fn prepare_to_send(&mut self) {
+        if let TreePartial::Level(histograms) = self {
             let is_large = is_worth_threads(histograms);
-            map_in_pool(histograms.iter_mut().collect(), is_large, Histogram::settle);
+            map_in_pool(histograms.iter_mut().collect(), is_large, Histogram::normalize);
         }
     }
 
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Partial::Fault(a), Partial::Fault(b)) => keep_least(a, b),
-            (Partial::Fault(_), _) => {}
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            (Partial::Survey(a), Partial::Survey(b)) if a.is_like(&b) => a.merge(b),
-            (Partial::Sample(a), Partial::Sample(b)) if a.len() == b.len() => {
+            (TreePartial::Fault(a), TreePartial::Fault(b)) => keep_smallest_error(a, b),
+            (TreePartial::Fault(_), _) => {}
+            (_, TreePartial::Fault(fault)) => *self = TreePartial::Fault(fault),
+            (TreePartial::Survey(a), TreePartial::Survey(b)) if a.has_same_shape(&b) => a.merge(b),
+            (TreePartial::Sample(a), TreePartial::Sample(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
-            (Partial::Slopes(a), Partial::Slopes(b)) if a.is_like(&b) => a.merge(b),
-            (Partial::Level(a), Partial::Level(b)) if features(a) == features(&b) => {
+            (TreePartial::Slopes(a), TreePartial::Slopes(b)) if a.has_same_shape(&b) => a.merge(b),
+            (TreePartial::Level(a), TreePartial::Level(b)) if features(a) == features(&b) => {
                 let is_large = is_worth_threads(&b);
                 map_in_pool(a.iter_mut().zip(b).collect(), is_large, |(a, b)| a.merge(b));
             }
-            (Partial::Leaves(a), Partial::Leaves(b)) if a.len() == b.len() => {
+            (TreePartial::Leaves(a), TreePartial::Leaves(b)) if a.len() == b.len() => {
                 for (a, b) in a.iter_mut().zip(b) {
                     a.rows += b.rows;
                     a.gradient += b.gradient;
@@ -139,10 +139,10 @@ impl Merge for Partial {
                     a.weight += b.weight;
                 }
             }
-            (Partial::Counts(a), Partial::Counts(b)) if a.len() == b.len() => {
+            (TreePartial::Counts(a), TreePartial::Counts(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = TreePartial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -162,12 +162,16 @@ fn features(histograms: &[Histogram]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn extent(spread: [f64; 2]) -> Extent {
-        Extent { most: vec![[1.0, 1.0]], spread: vec![spread.map(ExactSum::of)], ..Extent::default() }
+    fn extent(spread: [f64; 2]) -> GradientStatistics {
+        GradientStatistics {
+            most: vec![[1.0, 1.0]],
+            spread: vec![spread.map(ExactSum::from_value)],
+            ..GradientStatistics::default()
+        }
     }
 
     #[test]
-    fn dispersion_is_that_of_all_rows_in_any_order() {
+    fn dispersion_is_independent_of_merge_order() {
         let shards = [[3.0, 0.1], [0.0, 0.0], [1e-9, 0.2], [0.1, 0.3]];
         let merged = |order: [usize; 4]| {
             let mut out = extent([0.0; 2]);

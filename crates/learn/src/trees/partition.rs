@@ -4,31 +4,31 @@
 
 use std::ops::Range;
 
-use super::grown::{Rule, Span};
-use crate::kernels::Level;
+use super::binned_tree::{BinRange, SplitRule};
+use crate::kernels::SimdLevel;
 
 /// A split together with the bin column that it reads.
 #[derive(Debug, Clone, Copy)]
-pub struct Cut<'a> {
+pub struct PartitionSplit<'a> {
     /// The node to split.
     pub node: usize,
     /// The bin of each row in the split's column.
     pub column: &'a [u8],
     /// The bins that go left.
-    pub rule: Rule,
+    pub rule: SplitRule,
     /// The column's missing-value bin.
     pub missing: u8,
 }
 
 /// The rows of one shard, grouped by the nodes of one tree.
 #[derive(Debug, Clone, Default)]
-pub struct Partition {
+pub struct RowPartition {
     rows: Vec<u16>,
     /// The range of `rows` that belongs to each node.
     spans: Vec<Range<u32>>,
 }
 
-impl Partition {
+impl RowPartition {
     /// Creates a partition with all `rows` in the root.
     pub fn new(rows: Vec<u16>) -> Self {
         let root = 0..rows.len() as u32;
@@ -71,25 +71,25 @@ impl Partition {
     ///
     /// # Panics
     /// Panics if a node does not exist or a row is out of bounds for a column.
-    pub fn grow(&mut self, level: Level, mut cuts: &[Cut<'_>]) {
-        while let Some(first) = cuts.first() {
+    pub fn apply_splits(&mut self, level: SimdLevel, mut splits: &[PartitionSplit<'_>]) {
+        while let Some(first) = splits.first() {
             // Take the leading splits whose nodes already exist. They are independent and can be reordered.
-            let there = self.spans.len();
-            let count = cuts.iter().take_while(|cut| cut.node < there).count();
-            assert!(count > 0, "cannot split node {}: the tree has only {there} nodes", first.node);
+            let node_count = self.spans.len();
+            let count = splits.iter().take_while(|split| split.node < node_count).count();
+            assert!(count > 0, "cannot split node {}: the tree has only {node_count} nodes", first.node);
             let mut order: Vec<usize> = (0..count).collect();
-            order.sort_unstable_by_key(|&i| cuts[i].column.as_ptr());
-            let most = cuts[..count].iter().map(|cut| self.spans[cut.node].len()).max().unwrap_or(0);
-            let (mut bins, mut spare) = (vec![0; most], vec![0; most]);
-            self.spans.resize(there + 2 * count, 0..0);
+            order.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
+            let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
+            let (mut bins, mut spare) = (vec![0; max_rows], vec![0; max_rows]);
+            self.spans.resize(node_count + 2 * count, 0..0);
             for i in order {
-                let Range { start, end } = self.spans[cuts[i].node];
+                let Range { start, end } = self.spans[splits[i].node];
                 let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
-                let right = cuts[i].gather(rows, bins);
-                let middle = start + stable(level, rows, &mut spare, bins, right) as u32;
-                (self.spans[there + 2 * i], self.spans[there + 2 * i + 1]) = (start..middle, middle..end);
+                let right = splits[i].gather(rows, bins);
+                let middle = start + stable_partition(level, rows, &mut spare, bins, right) as u32;
+                (self.spans[node_count + 2 * i], self.spans[node_count + 2 * i + 1]) = (start..middle, middle..end);
             }
-            cuts = &cuts[count..];
+            splits = &splits[count..];
         }
     }
 
@@ -99,11 +99,11 @@ impl Partition {
     }
 }
 
-impl Cut<'_> {
+impl PartitionSplit<'_> {
     /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
     /// independent, so their latencies overlap.
-    fn gather(&self, rows: &[u16], bins: &mut [u8]) -> Span {
-        let ((groups, rest), (out, out_rest)) = (rows.as_chunks::<GROUP>(), bins.as_chunks_mut::<GROUP>());
+    fn gather(&self, rows: &[u16], bins: &mut [u8]) -> BinRange {
+        let ((groups, rest), (out, out_rest)) = (rows.as_chunks::<SIMD_ROWS>(), bins.as_chunks_mut::<SIMD_ROWS>());
         let column = self.column;
         for (rows, out) in groups.iter().zip(out) {
             for (row, out) in rows.iter().zip(out) {
@@ -111,27 +111,27 @@ impl Cut<'_> {
             }
         }
         rest.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
-        self.rule.right(self.missing).unwrap_or_else(|| {
+        self.rule.right_bins(self.missing).unwrap_or_else(|| {
             bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing)));
-            Span::new(0, 1)
+            BinRange::new(0, 1)
         })
     }
 }
 
 /// The number of rows per SIMD register.
-const GROUP: usize = 8;
+const SIMD_ROWS: usize = 8;
 
 /// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
-fn stable(level: Level, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> usize {
+fn stable_partition(level: SimdLevel, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: BinRange) -> usize {
     let (done, mut r) = match level {
         // SAFETY: the guard checks that AVX2 is available.
         #[cfg(target_arch = "x86_64")]
-        level if level.has_avx2() => unsafe { groups(rows, spare, bins, right) },
+        level if level.has_avx2() => unsafe { partition_avx2(rows, spare, bins, right) },
         _ => (0, 0),
     };
     for i in done..rows.len() {
         (rows[i - r], spare[r]) = (rows[i], rows[i]);
-        r += usize::from(right.has(bins[i]));
+        r += usize::from(right.contains(bins[i]));
     }
     let left = rows.len() - r;
     rows[left..].copy_from_slice(&spare[..r]);
@@ -142,7 +142,7 @@ fn stable(level: Level, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right:
 /// processed and the number that go right.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,popcnt")]
-fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usize, usize) {
+fn partition_avx2(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: BinRange) -> (usize, usize) {
     use std::arch::x86_64::*;
 
     /// For each row mask, the byte shuffle that moves the selected rows to the front.
@@ -157,7 +157,7 @@ fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usi
     assert!(rows.len() == bins.len() && rows.len() <= spare.len(), "expected one bin and one spare element per row");
     let (shift, end) = (_mm_set1_epi8(right.shift), _mm_set1_epi8(right.end));
     let (mut done, mut r) = (0, 0);
-    for bins in bins.as_chunks::<GROUP>().0 {
+    for bins in bins.as_chunks::<SIMD_ROWS>().0 {
         let mask =
             _mm_movemask_epi8(_mm_cmpgt_epi8(end, _mm_add_epi8(_mm_cvtsi64_si128(i64::from_le_bytes(*bins)), shift))) as u8;
         // SAFETY: `r <= done`, and the assertion guarantees that both slices have `done + SIMD_ROWS` elements.
@@ -167,7 +167,7 @@ fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usi
             _mm_storeu_si128(rows.as_mut_ptr().add(done - r).cast(), front(!mask));
             _mm_storeu_si128(spare.as_mut_ptr().add(r).cast(), front(mask));
         }
-        done += GROUP;
+        done += SIMD_ROWS;
         r += mask.count_ones() as usize;
     }
     (done, r)
@@ -178,28 +178,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn children_keep_the_order_of_rows() {
+    fn partitioning_is_stable() {
         let columns: Vec<Vec<u8>> =
             (0..3u32).map(|j| (0..1_000u32).map(|i| ((i * 7 + j * 91 * (i % 13)) % 256) as u8).collect()).collect();
-        let below = |bin, missing_left| Rule::Below { bin, missing_left };
+        let below = |bin, missing_left| SplitRule::Below { bin, missing_left };
         // These split nodes that earlier splits create, on unordered features. The last one sends all rows left.
         let cuts = [
             (0, 2, below(127, true)),
-            (2, 1, Rule::Among([0x1234_5678_9abc_def0; 4])),
+            (2, 1, SplitRule::Among([0x1234_5678_9abc_def0; 4])),
             (1, 0, below(254, false)),
             (4, 1, below(0, false)),
             (8, 0, below(254, true)),
         ];
-        let cuts = cuts.map(|(node, j, rule)| Cut { node, column: &columns[j], rule, missing: 255 });
+        let cuts = cuts.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing: 255 });
         let mut want: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
         for cut in cuts {
             let (l, r) = want[cut.node].iter().partition(|row| cut.rule.goes_left(cut.column[usize::from(**row)], 255));
             want.extend([l, r]);
         }
-        for level in Level::available() {
-            let (mut partition, mut one_by_one) = (Partition::new(want[0].clone()), Partition::new(want[0].clone()));
-            partition.grow(level, &cuts);
-            cuts.iter().for_each(|cut| one_by_one.grow(level, &[*cut]));
+        for level in SimdLevel::available() {
+            let (mut partition, mut one_by_one) = (RowPartition::new(want[0].clone()), RowPartition::new(want[0].clone()));
+            partition.apply_splits(level, &cuts);
+            cuts.iter().for_each(|cut| one_by_one.apply_splits(level, &[*cut]));
             assert_eq!((partition.nodes(), partition.all()), (want.len(), one_by_one.all()));
             assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == want[node]));
             assert!(partition.node(10).is_empty());

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::CELLS;
-use super::few::{self, Few};
-use super::layout::PER_WORD;
-use super::ranges::{Answer, Question};
+use super::feature_partitions::{NodeQuery, NodeSplitResult};
+use super::layout::BINS_PER_WORD;
+use super::small_node_rows::{self, SmallNodeRows};
 use crate::program::reduce_scatter::slice_evenly;
 
 /// The minimum number of features per owner. Narrower slices cost more in requests than they save in bytes.
@@ -27,7 +27,7 @@ pub enum NodePlacement {
 
 /// The owners of a node query, and the histograms that they need from the workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct QuestionRoute {
+pub(super) struct NodeQueryRoute {
     pub placement: NodePlacement,
     /// The number of leading nodes of the query whose histograms are needed.
     pub nodes: usize,
@@ -63,7 +63,7 @@ pub(super) fn slice_features(features: usize, partitions: u32) -> impl Iterator<
 
 /// Returns the size in words of a node that is stored as rows.
 fn count_row_words(rows: u64, features: usize) -> usize {
-    rows as usize * (1 + features.div_ceil(PER_WORD))
+    rows as usize * (1 + features.div_ceil(BINS_PER_WORD))
 }
 
 impl RemoteOwners {
@@ -77,39 +77,50 @@ impl RemoteOwners {
     }
 
     /// Decides which owners evaluate a node query for a range of features.
-    pub fn route(&self, question: &Question, range: &Range<usize>) -> QuestionRoute {
-        let (all, cells) = (question.nodes.len(), range.len() * CELLS);
-        let by_feature = |nodes: usize| QuestionRoute { placement: NodePlacement::ByFeature, nodes, words: nodes * cells };
-        let whole = |node: u32, words: usize| {
+    pub fn route(&self, query: &NodeQuery, range: &Range<usize>) -> NodeQueryRoute {
+        let (all, cells) = (query.nodes.len(), range.len() * CELLS);
+        let by_feature = |nodes: usize| NodeQueryRoute { placement: NodePlacement::ByFeature, nodes, words: nodes * cells };
+        let single_owner = |node: u32, words: usize| {
             // Siblings have consecutive indices, so halving the index spreads the queries over all partitions.
-            let placement = NodePlacement::Whole((node / 2).wrapping_add(question.tree) % self.partitions);
-            QuestionRoute { placement, nodes: all, words }
+            let placement = NodePlacement::Whole((node / 2).wrapping_add(query.tree) % self.partitions);
+            NodeQueryRoute { placement, nodes: all, words }
         };
-        let Some(parent) = question.parent else {
-            return if self.is_single_range && self.has_small_roots { whole(0, cells) } else { by_feature(all) };
+        let Some(parent) = query.parent else {
+            return if self.is_single_range && self.has_small_roots { single_owner(0, cells) } else { by_feature(all) };
         };
-        let cached = self.cached.get(&(question.tree, parent.node, range.start)).map(|cached| cached.placement);
-        match (cached, question.nodes.as_slice()) {
-            (Some(placement @ NodePlacement::Whole(_)), _) => QuestionRoute { placement, nodes: 0, words: 0 },
-            (_, [small, ..]) if self.is_single_range && parent.rows <= Few::most(range.len()) as u64 => {
-                whole(small.node + 1, count_row_words(parent.rows, range.len()))
+        let cached = self.cached.get(&(query.tree, parent.node, range.start)).map(|cached| cached.placement);
+        match (cached, query.nodes.as_slice()) {
+            (Some(placement @ NodePlacement::Whole(_)), _) => NodeQueryRoute { placement, nodes: 0, words: 0 },
+            (_, [small, ..]) if self.is_single_range && parent.rows <= SmallNodeRows::max_rows(range.len()) as u64 => {
+                single_owner(small.node + 1, count_row_words(parent.rows, range.len()))
             }
             // The larger sibling is the parent minus the smaller one.
-            (Some(NodePlacement::ByFeature), [_, large]) if large.rows > few::MOST as u64 => by_feature(1),
+            (Some(NodePlacement::ByFeature), [_, large]) if large.rows > small_node_rows::MAX_SMALL_NODE_ROWS as u64 => {
+                by_feature(1)
+            }
             _ => by_feature(all),
         }
     }
 
     /// Records that an owner has evaluated a node, and has cached its sums if they can serve its children.
-    pub fn record(&mut self, tree: u32, range: &Range<usize>, placement: NodePlacement, answer: &Answer, can_subtract: bool) {
+    pub fn record(
+        &mut self,
+        tree: u32,
+        range: &Range<usize>,
+        placement: NodePlacement,
+        result: &NodeSplitResult,
+        can_subtract: bool,
+    ) {
         let words = match placement {
-            NodePlacement::Whole(_) if answer.rows <= Few::most(range.len()) as u64 => count_row_words(answer.rows, range.len()),
-            NodePlacement::ByFeature if can_subtract && answer.rows > few::MOST as u64 => {
+            NodePlacement::Whole(_) if result.rows <= SmallNodeRows::max_rows(range.len()) as u64 => {
+                count_row_words(result.rows, range.len())
+            }
+            NodePlacement::ByFeature if can_subtract && result.rows > small_node_rows::MAX_SMALL_NODE_ROWS as u64 => {
                 range.len().div_ceil(slice_features(range.len(), self.partitions).count()) * CELLS
             }
             _ => return,
         };
-        self.cached.insert((tree, answer.node, range.start), CachedNode { placement, words });
+        self.cached.insert((tree, result.node, range.start), CachedNode { placement, words });
     }
 
     /// Retains only the given (tree, node) pairs, up to `limit` words per owner.

@@ -2,25 +2,29 @@
 //!
 //! A forest runs the same loop without recomputing the gradients between rounds.
 
-use crate::algorithm::{LearnError, Progress};
+use crate::algorithm::{AlgorithmProgress, LearnError};
 
-use super::batch::Batch;
-use super::boosting::{Boosting, Losses, State, best_iteration};
-use super::grown::Grown;
+use super::batch::TreeBatch;
+use super::binned_tree::BinnedTree;
+use super::boosting::{BoostingState, RoundLosses, TreeBoosting, best_iteration};
+use super::feature_partitions::SplitContext;
 use super::histogram::Histogram;
-use super::partial::{Extent, LeafSum};
-use super::ranges::Rules;
-use super::split::Scale;
+use super::partial::{GradientStatistics, LeafSum};
+use super::split::GradientScale;
 
-impl Boosting {
+impl TreeBoosting {
     /// Records the losses and gradient scales after the rounds so far, then starts the next round or stops.
-    pub(super) fn take_slopes(&self, state: &mut State, extent: &Extent) -> Result<Progress, LearnError> {
+    pub(super) fn apply_gradient_statistics(
+        &self,
+        state: &mut BoostingState,
+        gradient_stats: &GradientStatistics,
+    ) -> Result<AlgorithmProgress, LearnError> {
         let outputs = self.objective.outputs();
-        if extent.most.len() != outputs || extent.spread.len() != outputs {
+        if gradient_stats.most.len() != outputs || gradient_stats.spread.len() != outputs {
             return Err(LearnError::Data("the number of gradient outputs does not match the objective".into()));
         }
         let rounds = state.trees.len() / outputs;
-        let losses = self.losses(state, extent)?;
+        let losses = self.losses(state, gradient_stats)?;
         if self.settings.forest {
             // A forest is only evaluated before the first tree and after the last, so pad the rounds in between.
             let last = state.losses.last().copied();
@@ -29,127 +33,141 @@ impl Boosting {
         if state.losses.len() == rounds {
             state.losses.push(losses);
         }
-        state.scales = self.scales(state, extent);
+        state.scales = self.scales(state, gradient_stats);
         let fitted = state.scales.iter().all(|s| s.gradient == 0.0 || s.hessian == 0.0);
-        if fitted || rounds >= self.settings.trees as usize || self.has_stalled(state) || self.gives_up(state) {
-            return Ok(Progress::Done);
+        if fitted || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state) {
+            return Ok(AlgorithmProgress::Done);
         }
         state.growing = Some(self.next_batch(state));
-        Ok(Progress::Continue)
+        Ok(AlgorithmProgress::Continue)
     }
 
-    fn losses(&self, state: &State, extent: &Extent) -> Result<Losses, LearnError> {
-        let (Some(survey), Some(begin)) = (&state.survey, &state.begin) else {
+    fn losses(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Result<RoundLosses, LearnError> {
+        let (Some(stats), Some(init)) = (&state.survey, &state.begin) else {
             return Err(LearnError::Data("received gradients before the dataset statistics".into()));
         };
-        let train = extent.train.value() / survey.weighted(begin.class_weight.as_deref()).iter().sum::<f64>();
-        let weight = survey.validation.value();
-        let validation = (weight > 0.0).then(|| extent.validation.value() / weight);
-        if extent.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
+        let train = gradient_stats.train.value() / stats.weighted(init.class_weight.as_deref()).iter().sum::<f64>();
+        let weight = stats.validation.value();
+        let validation = (weight > 0.0).then(|| gradient_stats.validation.value() / weight);
+        if gradient_stats.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
             return Err(LearnError::Data(
                 "the loss overflows: scale the target, decrease `learning_rate` or increase `min_child_weight`".into(),
             ));
         }
-        Ok(Losses { train, validation })
+        Ok(RoundLosses { train, validation })
     }
 
     /// Returns the quantization scale of each output. It is zero for a class without training rows, so that its trees
     /// are single leaves with value 0.
-    fn scales(&self, state: &State, extent: &Extent) -> Vec<Scale> {
+    fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
         let weights = state.survey.as_ref().map(|survey| survey.class_weights()).unwrap_or_default();
-        let scale = |(output, most): (usize, &[f32; 2])| {
-            let absent = extent.most.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
-            let [gradient, hessian] = if absent { [0.0; 2] } else { most.map(f64::from) };
-            Scale { gradient, hessian, dispersion: extent.dispersion(output) }
+        let scale = |(output, max): (usize, &[f32; 2])| {
+            let absent = gradient_stats.most.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
+            let [gradient, hessian] = if absent { [0.0; 2] } else { max.map(f64::from) };
+            GradientScale { gradient, hessian, dispersion: gradient_stats.dispersion(output) }
         };
-        extent.most.iter().enumerate().map(scale).collect()
+        gradient_stats.most.iter().enumerate().map(scale).collect()
     }
 
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
-    fn next_batch(&self, state: &State) -> Batch {
+    fn next_batch(&self, state: &BoostingState) -> TreeBatch {
         let (settings, outputs) = (&self.settings, state.scales.len());
         let first = state.trees.len();
         let rows = state.survey.as_ref().map_or(0, |survey| survey.rows);
-        let deepest = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
-        let leaves = u64::from(settings.max_leaves).min(deepest).min(rows);
+        let max_leaves_at_depth = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
+        let leaves = u64::from(settings.max_leaves).min(max_leaves_at_depth).min(rows);
         let rounds = if settings.forest { settings.trees as usize } else { first / outputs + 1 };
-        if settings.together > 1 {
+        if settings.classes_per_tree > 1 {
             // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
             // weights.
-            let weight = state.scales.iter().fold(0.0, |most, scale| if scale.hessian > most { scale.hessian } else { most });
-            let scale = Scale { gradient: weight, hessian: weight, dispersion: 0.0 };
+            let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
+            let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0 };
             let first = first / outputs;
-            let end = (first + settings.limits.trees_of(leaves)).min(rounds);
-            return Batch::new((first..end).map(|round| ((round * outputs) as u32, scale)));
+            let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds);
+            return TreeBatch::new((first..end).map(|round| ((round * outputs) as u32, scale)));
         }
-        let end = (first + settings.limits.trees_of(leaves)).min(rounds * outputs);
-        Batch::new((first..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
+        let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds * outputs);
+        TreeBatch::new((first..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
     }
 
-    /// Returns whether `give_up_above` prunes the fit.
-    pub(super) fn gives_up(&self, state: &State) -> bool {
-        self.settings.give_up_above.is_some_and(|bar| {
+    /// Returns whether `prune_above` prunes the fit.
+    pub(super) fn is_pruned(&self, state: &BoostingState) -> bool {
+        self.settings.give_up_above.is_some_and(|threshold| {
             let losses: Vec<f64> = state.losses.iter().filter_map(|losses| losses.validation).collect();
-            super::outlook::is_hopeless(&losses, self.settings.trees as usize, bar)
+            super::trial_pruning::should_prune(&losses, self.settings.trees as usize, threshold)
         })
     }
 
-    fn has_stalled(&self, state: &State) -> bool {
-        let waited = state.losses.len() - 1 - best_iteration(&state.losses);
-        self.settings.early_stopping.is_some_and(|rounds| waited >= rounds as usize)
+    fn should_stop_early(&self, state: &BoostingState) -> bool {
+        let rounds_since_best = state.losses.len() - 1 - best_iteration(&state.losses);
+        self.settings.early_stopping.is_some_and(|rounds| rounds_since_best >= rounds as usize)
     }
 
-    pub(super) fn take_level(&self, state: &mut State, histograms: Vec<Histogram>) -> Result<Progress, LearnError> {
-        self.grow(state, |batch, rules| batch.take(&self.settings.limits, rules, histograms))
+    pub(super) fn apply_histograms(
+        &self,
+        state: &mut BoostingState,
+        histograms: Vec<Histogram>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        self.grow(state, |batch, context| batch.apply_histograms(&self.settings.limits, context, histograms))
     }
 
     /// Applies the result of a histogram step to the growing trees, and decides whether training continues.
     pub(super) fn grow(
         &self,
-        state: &mut State,
-        apply: impl FnOnce(&mut Batch, Rules<'_>) -> Result<(), LearnError>,
-    ) -> Result<Progress, LearnError> {
-        let (Some(begin), Some(batch)) = (&state.begin, &mut state.growing) else {
+        state: &mut BoostingState,
+        apply: impl FnOnce(&mut TreeBatch, SplitContext<'_>) -> Result<(), LearnError>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        let (Some(init), Some(batch)) = (&state.begin, &mut state.growing) else {
             return Err(LearnError::Data("received histograms, but no tree is being grown".into()));
         };
-        let regularization = &self.settings.regularization.of_rows(state.survey.as_ref().map_or(0, |survey| survey.rows));
-        let rules = Rules { settings: &self.settings, regularization, bins: &begin.bins, level: self.level };
-        apply(batch, rules)?;
+        let regularization = &self.settings.regularization.for_row_count(state.survey.as_ref().map_or(0, |survey| survey.rows));
+        let context = SplitContext { settings: &self.settings, regularization, bins: &init.bins, level: self.level };
+        apply(batch, context)?;
         // A round without splits adds nothing. Without sampling or dropout, every later round would be the same, so
         // stop.
-        let drops = self.settings.dropout.is_some();
-        let drawn = [self.settings.subsample, self.settings.colsample_bytree, self.settings.colsample_bynode];
-        let whole = batch.len() == state.scales.len();
-        if !self.settings.forest && !drops && whole && batch.is_grown() && batch.is_bare() && drawn == [1.0; 3] {
-            state.is_held_back = batch.is_held_back();
+        let has_dropout = self.settings.dropout.is_some();
+        let sampling_rates = [self.settings.subsample, self.settings.colsample_bytree, self.settings.colsample_bynode];
+        let is_full_round = batch.len() == state.scales.len();
+        if !self.settings.forest
+            && !has_dropout
+            && is_full_round
+            && batch.is_grown()
+            && batch.has_no_splits()
+            && sampling_rates == [1.0; 3]
+        {
+            state.is_held_back = batch.is_blocked_by_group_size();
             state.growing = None;
-            return Ok(Progress::Done);
+            return Ok(AlgorithmProgress::Done);
         }
-        Ok(Progress::Continue)
+        Ok(AlgorithmProgress::Continue)
     }
 
-    pub(super) fn take_leaves(&self, state: &mut State, sums: &[LeafSum]) -> Result<Progress, LearnError> {
-        let (Some(begin), Some(batch)) = (&state.begin, state.growing.take()) else {
+    pub(super) fn apply_leaf_sums(&self, state: &mut BoostingState, sums: &[LeafSum]) -> Result<AlgorithmProgress, LearnError> {
+        let (Some(init), Some(batch)) = (&state.begin, state.growing.take()) else {
             return Err(LearnError::Data("received leaf sums, but no tree is being grown".into()));
         };
-        let grown = batch.finish(&self.settings, &begin.base, begin.weight_unit, sums)?;
-        match self.renew(state, grown) {
+        let grown = batch.finish(&self.settings, &init.base, init.weight_unit, sums)?;
+        match self.start_leaf_renewal(state, grown) {
             None => {
                 state.growing = Some(batch);
-                Ok(Progress::Continue)
+                Ok(AlgorithmProgress::Continue)
             }
-            Some(grown) => self.take_trees(state, grown),
+            Some(grown) => self.append_trees(state, grown),
         }
     }
 
     /// Appends finished trees, and starts the next batch if the round or forest is incomplete.
-    pub(super) fn take_trees(&self, state: &mut State, grown: Vec<Grown>) -> Result<Progress, LearnError> {
+    pub(super) fn append_trees(
+        &self,
+        state: &mut BoostingState,
+        grown: Vec<BinnedTree>,
+    ) -> Result<AlgorithmProgress, LearnError> {
         state.trees.extend(grown);
         let in_round = !state.trees.len().is_multiple_of(state.scales.len());
         let in_forest = self.settings.forest && state.trees.len() < self.settings.trees as usize * state.scales.len();
         if in_round || in_forest {
             state.growing = Some(self.next_batch(state));
         }
-        Ok(Progress::Continue)
+        Ok(AlgorithmProgress::Continue)
     }
 }

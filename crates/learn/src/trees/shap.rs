@@ -23,16 +23,16 @@ mod walk;
 
 use std::ops::Range;
 
-use crate::kernels::{LANES, Level};
-use crate::shard::{EncodedShard, Schema};
+use crate::kernels::{LANES, SimdLevel};
+use crate::shard::{EncodedSchema, EncodedShard};
 
-use super::compared::Compared;
 use super::model::TreeModel;
-use plan::Plan;
-use walk::Walk;
+use super::split_inputs::SplitInputEncoder;
+use plan::ShapPlan;
+use walk::ShapKernel;
 
 /// The approximate size in bytes of the values and sums of one chunk of rows.
-const AT_ONCE: usize = 16 << 20;
+const CHUNK_BYTES: usize = 16 << 20;
 
 /// Returns the SHAP values of `rows`.
 ///
@@ -41,25 +41,31 @@ const AT_ONCE: usize = 16 << 20;
 ///
 /// # Panics
 /// Panics if the shard does not match the schema that the model was checked against.
-pub fn contributions(model: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-    contributions_at(Level::detect(), model, schema, shard, rows)
+pub fn contributions(model: &TreeModel, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+    contributions_at(SimdLevel::detect(), model, schema, shard, rows)
 }
 
 /// Computes [`contributions`] with the given instruction set.
 ///
 /// # Panics
 /// See [`contributions`].
-pub fn contributions_at(level: Level, model: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+pub fn contributions_at(
+    level: SimdLevel,
+    model: &TreeModel,
+    schema: &EncodedSchema,
+    shard: &EncodedShard,
+    rows: Range<usize>,
+) -> Vec<f64> {
     let width = model.outputs() * (schema.features.len() + 1);
     let mut out = vec![0.0; rows.len() * width];
     let bytes = LANES * (4 * schema.features.len() + 8 * width);
-    let most = LANES * (AT_ONCE / bytes).max(4);
-    let compared = Compared::new(model, model.trees.len(), schema.features.len());
-    for (first, out) in rows.clone().step_by(most).zip(out.chunks_mut(most * width.max(1))) {
-        let mut chunk = Chunk::new(&compared, schema, shard, first..rows.end.min(first + most), model.outputs());
-        for (t, tree) in compared.trees.iter().enumerate() {
-            let plan = Plan::new(tree);
-            level.run(Walk { plan: &plan, tree, chunk: &mut chunk, output: t % model.outputs() });
+    let chunk_rows = LANES * (CHUNK_BYTES / bytes).max(4);
+    let encoder = SplitInputEncoder::new(model, model.trees.len(), schema.features.len());
+    for (first, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
+        let mut chunk = ShapChunk::new(&encoder, schema, shard, first..rows.end.min(first + chunk_rows), model.outputs());
+        for (t, tree) in encoder.trees.iter().enumerate() {
+            let plan = ShapPlan::new(tree);
+            level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: t % model.outputs() });
         }
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[first + row]);
         chunk.write(&model.base, offset, out);
@@ -68,7 +74,7 @@ pub fn contributions_at(level: Level, model: &TreeModel, schema: &Schema, shard:
 }
 
 /// The inputs and accumulators for a chunk of rows, in blocks of [`LANES`] rows.
-struct Chunk {
+struct ShapChunk {
     rows: usize,
     features: usize,
     outputs: usize,
@@ -79,14 +85,20 @@ struct Chunk {
     sums: Vec<[f64; LANES]>,
 }
 
-impl Chunk {
-    fn new(compared: &Compared<'_>, schema: &Schema, shard: &EncodedShard, rows: Range<usize>, outputs: usize) -> Self {
+impl ShapChunk {
+    fn new(
+        encoder: &SplitInputEncoder<'_>,
+        schema: &EncodedSchema,
+        shard: &EncodedShard,
+        rows: Range<usize>,
+        outputs: usize,
+    ) -> Self {
         let (features, blocks) = (schema.features.len(), rows.len().div_ceil(LANES));
         let mut values = vec![[0; LANES]; blocks * features];
         for (b, first) in rows.clone().step_by(LANES).enumerate() {
             let block = first..rows.end.min(first + LANES);
             for (j, lanes) in values[b * features..][..features].iter_mut().enumerate() {
-                compared.values(schema, shard, j, block.clone(), lanes.iter_mut());
+                encoder.encode_values(schema, shard, j, block.clone(), lanes.iter_mut());
             }
         }
         let sums = vec![[0.0; LANES]; blocks * outputs * (features + 1)];
@@ -98,9 +110,9 @@ impl Chunk {
         let width = self.outputs * (self.features + 1);
         for row in 0..self.rows {
             let lanes = &self.sums[row / LANES * width..][..width];
-            let own = &mut out[row * width..][..width];
-            own.iter_mut().zip(lanes).for_each(|(o, lanes)| *o = lanes[row % LANES]);
-            for (score, base) in own.chunks_mut(self.features + 1).zip(base) {
+            let row_out = &mut out[row * width..][..width];
+            row_out.iter_mut().zip(lanes).for_each(|(o, lanes)| *o = lanes[row % LANES]);
+            for (score, base) in row_out.chunks_mut(self.features + 1).zip(base) {
                 score[self.features] += base + offset(row);
             }
         }

@@ -6,27 +6,27 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::kernels::level::Kernel;
-use crate::kernels::{Level, Vector};
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{SimdLevel, SimdVector};
 
 use super::CELLS;
-use super::bins::{Bins, FeatureBins};
-use super::category;
-use super::grown::Rule;
-use super::histogram::{FLUSH, Pair, UNITS};
-use super::params::Regularization;
-use super::screen::Screen;
-use super::sums::{Cells, Sums};
+use super::binned_tree::SplitRule;
+use super::bins::{BinMappers, FeatureBins};
+use super::categorical_split;
+use super::gain_prefilter::GainPrefilter;
+use super::histogram::{GradientPair, MAX_PACKED_ROWS, MAX_QUANTIZED};
+use super::node_sums::{FeatureCells, NodeSums};
+use super::params::SplitRegularization;
 
 /// A small node with at most this many occupied bins is searched with a scalar loop over those bins.
-const FEW: usize = 24;
+const MAX_SCALAR_BINS: usize = 24;
 /// The gain that quantization noise alone gives the best of a few thousand thresholds, in units of rows · (gradient
 /// unit)² / H.
-const NOISE: f64 = 8.0;
+const QUANTIZATION_NOISE_GAIN: f64 = 8.0;
 
 /// The scale with which gradients and Hessians are quantized.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Scale {
+pub struct GradientScale {
     /// The maximum |gradient| of the training rows.
     pub gradient: f64,
     /// The maximum Hessian.
@@ -35,26 +35,26 @@ pub struct Scale {
     pub dispersion: f64,
 }
 
-impl Scale {
+impl GradientScale {
     /// Returns the gradient and Hessian values that one quantized unit represents.
     pub fn units(self) -> [f64; 2] {
-        [self.gradient / f64::from(UNITS), self.hessian / f64::from(UNITS)]
+        [self.gradient / f64::from(MAX_QUANTIZED), self.hessian / f64::from(MAX_QUANTIZED)]
     }
 }
 
 /// A candidate split of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Candidate {
+pub struct SplitCandidate {
     /// The split gain.
     pub gain: f64,
     /// The bin column to split on.
     pub feature: u32,
     /// The bins that go left.
-    pub rule: Rule,
+    pub rule: SplitRule,
     /// The quantized sums of the left child.
-    pub left: Pair,
+    pub left: GradientPair,
     /// The quantized sums of the right child.
-    pub right: Pair,
+    pub right: GradientPair,
     /// The extra L2 penalty for children that become leaves.
     pub more_l2: f64,
     /// The tie-breaker key. Among equal gains, the lowest key wins.
@@ -64,38 +64,38 @@ pub struct Candidate {
     pub turn: u32,
 }
 
-impl Candidate {
+impl SplitCandidate {
     /// Returns whether this split is preferred over another split of the same node.
     ///
     /// The criteria are, in order: earlier fallback position, higher gain, lower tie-breaker key, and lower feature
     /// index.
-    pub fn beats(&self, other: &Self) -> bool {
-        let place = |c: &Self| (c.lot, c.feature);
-        let gains = self.gain > other.gain || (self.gain == other.gain && place(self) < place(other));
+    pub fn is_better_than(&self, other: &Self) -> bool {
+        let tie_key = |c: &Self| (c.lot, c.feature);
+        let gains = self.gain > other.gain || (self.gain == other.gain && tie_key(self) < tie_key(other));
         self.turn < other.turn || (self.turn == other.turn && gains)
     }
 }
 
 /// The histogram and totals of the node to search.
 #[derive(Debug, Clone, Copy)]
-pub struct Node<'a> {
+pub struct NodeHistogram<'a> {
     /// The histogram of a range of features.
-    pub sums: &'a Sums,
+    pub sums: &'a NodeSums,
     /// The first feature of that range.
     pub first: usize,
     /// The totals of the node.
-    pub whole: Whole,
+    pub totals: NodeTotals,
 }
 
 /// The properties of a node other than its histogram.
 #[derive(Debug, Clone, Copy)]
-pub struct Whole {
+pub struct NodeTotals {
     /// The number of rows.
     pub rows: u64,
     /// The gradient and Hessian sums of all rows.
-    pub total: Pair,
+    pub total: GradientPair,
     /// The quantization scale.
-    pub scale: Scale,
+    pub scale: GradientScale,
     /// The lower and upper bound on its leaf values, from monotone constraints.
     pub bounds: [f64; 2],
 }
@@ -104,64 +104,65 @@ pub struct Whole {
 ///
 /// Ties go to the lowest `tie_breaker`. If `drawn` returns random bits for a feature, only the random split that they
 /// select is tried.
-pub fn best(
-    level: Level,
-    rules: &Regularization,
-    bins: &Bins,
-    node: Node<'_>,
+pub fn find_best_split(
+    level: SimdLevel,
+    regularization: &SplitRegularization,
+    bins: &BinMappers,
+    node: NodeHistogram<'_>,
     features: &[u32],
     drawn: impl Fn(u32) -> Option<u64>,
-    lot: impl Fn(u32) -> u64,
-) -> Option<Candidate> {
-    if node.whole.total[1] <= 0 {
+    tie_breaker: impl Fn(u32) -> u64,
+) -> Option<SplitCandidate> {
+    if node.totals.total[1] <= 0 {
         return None;
     }
-    let sides = Sides::new(rules, &node.whole);
-    let (mut reader, mut met) = (node.sums.reader(), Vec::new());
-    let has_few = matches!(node.sums, Sums::Few(_));
-    let (mut best, mut screen): (Option<Candidate>, Option<Screen>) = (None, None);
+    let evaluator = SplitEvaluator::new(regularization, &node.totals);
+    let (mut reader, mut occupied) = (node.sums.reader(), Vec::new());
+    let is_small_node = matches!(node.sums, NodeSums::Rows(_));
+    let (mut best, mut prefilter): (Option<SplitCandidate>, Option<GainPrefilter>) = (None, None);
     for &feature in features {
-        let own = &bins.features[feature as usize];
+        let feature_bins = &bins.features[feature as usize];
         let at = feature as usize - node.first;
-        if let Some(screen) = screen.filter(|_| own.is_numeric())
-            && let Cells::Packed(cells) = reader.feature(at)
-            && !screen.passes(level, cells, own.count())
+        if let Some(prefilter) = prefilter.filter(|_| feature_bins.is_numeric())
+            && let FeatureCells::Packed(cells) = reader.feature(at)
+            && !prefilter.passes(level, cells, feature_bins.count())
         {
             continue;
         }
-        if has_few || !own.is_numeric() {
-            reader.met(at, &mut met);
+        if is_small_node || !feature_bins.is_numeric() {
+            reader.occupied_bins(at, &mut occupied);
         }
-        let found = match own {
+        let found = match feature_bins {
             FeatureBins::Numeric { places, .. } => {
-                let monotone = rules.monotone.get(feature as usize).copied().unwrap_or(0);
-                match has_few && met.len() <= FEW {
-                    true => numeric_of_few(&sides, &met, places, monotone, drawn(feature)),
-                    false => numeric(level, &sides, reader.feature(at), places, monotone, drawn(feature)),
+                let monotone = regularization.monotone.get(feature as usize).copied().unwrap_or(0);
+                match is_small_node && occupied.len() <= MAX_SCALAR_BINS {
+                    true => search_numeric_sparse(&evaluator, &occupied, places, monotone, drawn(feature)),
+                    false => search_numeric(level, &evaluator, reader.feature(at), places, monotone, drawn(feature)),
                 }
             }
             FeatureBins::Categories { .. } => match drawn(feature) {
-                Some(bits) => category::drawn(&sides, &met, own.count(), bits),
-                None => category::best(rules, &sides, &met, own.count()),
+                Some(bits) => categorical_split::random_split(&evaluator, &occupied, feature_bins.count(), bits),
+                None => categorical_split::find_best_split(regularization, &evaluator, &occupied, feature_bins.count()),
             },
         };
-        let is_better = |found: &Found| match &best {
-            None => found.gain > sides.floor,
-            Some(best) => found.gain > best.gain || (found.gain == best.gain && lot(feature) < best.lot),
+        let is_better = |found: &FeatureSplit| match &best {
+            None => found.gain > evaluator.min_gain,
+            Some(best) => found.gain > best.gain || (found.gain == best.gain && tie_breaker(feature) < best.lot),
         };
-        if let Some(Found { gain, rule, left, more_l2 }) = found.filter(is_better) {
-            let right = [sides.total[0] - left[0], sides.total[1] - left[1]];
-            best = Some(Candidate { gain, feature, rule, left, right, more_l2, lot: lot(feature), turn: 0 });
-            let pays = (FEW as u64..=FLUSH as u64).contains(&sides.rows) && drawn(feature).is_none();
-            screen = if pays { sides.screen(gain) } else { None };
+        if let Some(FeatureSplit { gain, rule, left, extra_l2: more_l2 }) = found.filter(is_better) {
+            let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
+            best = Some(SplitCandidate { gain, feature, rule, left, right, more_l2, lot: tie_breaker(feature), turn: 0 });
+            let use_prefilter =
+                (MAX_SCALAR_BINS as u64..=MAX_PACKED_ROWS as u64).contains(&evaluator.rows) && drawn(feature).is_none();
+            prefilter = if use_prefilter { evaluator.prefilter(gain) } else { None };
         }
     }
     // Center the threshold if it is followed by empty bins.
-    if let Some(Candidate { feature, rule: Rule::Below { bin, .. }, .. }) = &mut best
+    if let Some(SplitCandidate { feature, rule: SplitRule::Below { bin, .. }, .. }) = &mut best
         && let FeatureBins::Numeric { edges, places } = &bins.features[*feature as usize]
         && drawn(*feature).is_none()
     {
-        *bin = middle(reader.feature(*feature as usize - node.first), edges, places, usize::from(*bin)) as u8;
+        *bin = center_in_gap(reader.feature(*feature as usize - node.first), edges, places, usize::from(*bin)) as u8;
     }
     best
 }
@@ -170,43 +171,43 @@ pub fn best(
 ///
 /// Returns the edge nearest to the midpoint between the occupied bins on both sides, the lower one on a tie. If no
 /// later bin is occupied, returns the last bin.
-fn middle(cells: Cells<'_>, edges: &[f64], places: &[f64], bin: usize) -> usize {
+fn center_in_gap(cells: FeatureCells<'_>, edges: &[f64], centers: &[f64], bin: usize) -> usize {
     if cells.at(bin) == [0; 2] {
         return bin;
     }
-    let next = (bin + 1..places.len()).find(|&bin| cells.at(bin) != [0; 2]);
-    next_to_middle(edges, places, [bin, next.unwrap_or(places.len())])
+    let next = (bin + 1..centers.len()).find(|&bin| cells.at(bin) != [0; 2]);
+    nearest_edge_to_midpoint(edges, centers, [bin, next.unwrap_or(centers.len())])
 }
 
 /// Like `center_in_gap`, given the occupied bins on both sides. `next` is `centers.len()` if there is none on the
 /// right.
-pub fn next_to_middle(edges: &[f64], places: &[f64], [bin, next]: [usize; 2]) -> usize {
-    if next == places.len() {
+pub fn nearest_edge_to_midpoint(edges: &[f64], centers: &[f64], [bin, next]: [usize; 2]) -> usize {
+    if next == centers.len() {
         return next - 1;
     }
-    let middle = (places[bin] + places[next]) * 0.5;
-    let off = |bin: usize| (edges[bin] - middle).abs();
-    (bin + 1..next).fold(bin, |best, bin| if off(bin) < off(best) { bin } else { best })
+    let middle = (centers[bin] + centers[next]) * 0.5;
+    let distance = |bin: usize| (edges[bin] - middle).abs();
+    (bin + 1..next).fold(bin, |best, bin| if distance(bin) < distance(best) { bin } else { best })
 }
 
 /// The best split of one feature.
 #[derive(Debug, Clone, Copy)]
-pub struct Found {
+pub struct FeatureSplit {
     /// The split gain.
     pub gain: f64,
     /// The bins that go left.
-    pub rule: Rule,
+    pub rule: SplitRule,
     /// The quantized sums of the left child.
-    pub left: Pair,
+    pub left: GradientPair,
     /// The extra L2 penalty for children that become leaves.
-    pub more_l2: f64,
+    pub extra_l2: f64,
 }
 
 /// Computes leaf values and split gains for one node, and enforces the split constraints.
 #[derive(Debug, Clone, Copy)]
-pub struct Sides {
+pub struct SplitEvaluator {
     /// The quantized sums of the node.
-    pub total: Pair,
+    pub total: GradientPair,
     /// The number of rows in the node.
     pub rows: u64,
     /// The gradient and Hessian values of one quantized unit.
@@ -214,55 +215,56 @@ pub struct Sides {
     /// See [`GradientScale::dispersion`].
     pub dispersion: f64,
     /// The minimum quantized Hessian sum of a child, derived from `min_child_weight` and `min_samples_leaf`.
-    pub least: f64,
+    pub min_hessian: f64,
     /// The score of the unsplit node.
-    pub parent: f64,
+    pub parent_score: f64,
     /// The gain that a split must exceed.
-    pub(super) floor: f64,
+    pub(super) min_gain: f64,
     l1: f64,
     l2: f64,
     bounds: [f64; 2],
 }
 
-impl Sides {
+impl SplitEvaluator {
     /// Returns an evaluator with a larger L2 penalty for the children. The parent's score is unchanged.
-    pub fn with_more_l2(&self, more: f64) -> Self {
-        Self { l2: self.l2 + more, ..*self }
+    pub fn with_extra_l2(&self, extra: f64) -> Self {
+        Self { l2: self.l2 + extra, ..*self }
     }
 
     /// Creates an evaluator for a node.
-    pub fn new(rules: &Regularization, node: &Whole) -> Self {
+    pub fn new(regularization: &SplitRegularization, node: &NodeTotals) -> Self {
         let units = node.scale.units();
         // A child is estimated to have at least r rows if its share of the Hessian sum is at least (r − 1/2) / rows.
-        let rows = (f64::from(rules.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
-        let weight = rules.min_child_weight / units[1];
-        let least = if rows > weight { rows } else { weight };
-        let least = if least > 1.0 { least } else { 1.0 };
+        let rows = (f64::from(regularization.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
+        let weight = regularization.min_child_weight / units[1];
+        let min_hessian = if rows > weight { rows } else { weight };
+        let min_hessian = if min_hessian > 1.0 { min_hessian } else { 1.0 };
         let mut out = Self {
             total: node.total,
             rows: node.rows,
             units,
             dispersion: node.scale.dispersion,
-            least,
-            parent: 0.0,
-            floor: 0.0,
-            l1: rules.l1,
-            l2: rules.l2,
+            min_hessian,
+            parent_score: 0.0,
+            min_gain: 0.0,
+            l1: regularization.l1,
+            l2: regularization.l2,
             bounds: node.bounds,
         };
-        out.parent = out.worth(out.total);
+        out.parent_score = out.score(out.total);
         // Quantization adds a variance of up to n / 4 squared units to a sum of n gradients. Ignore gains that this
         // noise could explain.
-        let noise = NOISE * units[0] * units[0] * node.rows as f64 / (node.total[1] as f64 * units[1]);
-        out.floor = if noise > rules.min_split_gain { noise } else { rules.min_split_gain };
+        let noise = QUANTIZATION_NOISE_GAIN * units[0] * units[0] * node.rows as f64 / (node.total[1] as f64 * units[1]);
+        out.min_gain = if noise > regularization.min_split_gain { noise } else { regularization.min_split_gain };
         out
     }
 
     /// Returns a prefilter that rejects features that cannot reach `gain`.
-    fn screen(&self, gain: f64) -> Option<Screen> {
+    fn prefilter(&self, gain: f64) -> Option<GainPrefilter> {
         let [g, h] = self.units;
         // With leaf bounds, the parent's score can be negative, and adding it to the gain would lose precision.
-        Screen::new(self.total, self.least, self.l2 / h, (gain + self.parent) / g * (h / g)).filter(|_| self.parent >= 0.0)
+        GainPrefilter::new(self.total, self.min_hessian, self.l2 / h, (gain + self.parent_score) / g * (h / g))
+            .filter(|_| self.parent_score >= 0.0)
     }
 
     fn is_bounded(&self) -> bool {
@@ -270,14 +272,14 @@ impl Sides {
     }
 
     /// Returns the value of a leaf with these sums, before the learning rate is applied.
-    pub fn value(&self, sums: Pair) -> f64 {
+    pub fn value(&self, sums: GradientPair) -> f64 {
         leaf_value(sums[0] as f64 * self.units[0], sums[1] as f64 * self.units[1], self.l1, self.l2, self.bounds)
     }
 
     /// Returns the score of a child with these sums.
-    pub fn worth(&self, sums: Pair) -> f64 {
+    pub fn score(&self, sums: GradientPair) -> f64 {
         let (g, h) = (sums[0] as f64 * self.units[0], sums[1] as f64 * self.units[1] + self.l2);
-        let g = soft(g, self.l1);
+        let g = soft_threshold(g, self.l1);
         if self.is_bounded() {
             let value = self.value(sums);
             return -(2.0 * g * value + h * value * value);
@@ -286,18 +288,18 @@ impl Sides {
     }
 
     /// Returns whether a child has enough rows and weight.
-    pub fn is_large_enough(&self, sums: Pair) -> bool {
-        sums[1] as f64 >= self.least
+    pub fn is_large_enough(&self, sums: GradientPair) -> bool {
+        sums[1] as f64 >= self.min_hessian
     }
 
     /// Estimates the number of rows with these sums, rounded to an integer.
-    pub fn rows_of(&self, sums: Pair) -> f64 {
+    pub fn estimate_rows(&self, sums: GradientPair) -> f64 {
         (self.rows as f64 * (sums[1] as f64 / self.total[1] as f64) + 0.5) as u64 as f64
     }
 
     /// Returns the gain of a split with these left sums, or `None` if a child is too small or the monotone constraint
     /// is violated.
-    pub fn gain(&self, left: Pair, monotone: i8) -> Option<f64> {
+    pub fn gain(&self, left: GradientPair, monotone: i8) -> Option<f64> {
         let right = [self.total[0] - left[0], self.total[1] - left[1]];
         if !self.is_large_enough(left) || !self.is_large_enough(right) {
             return None;
@@ -308,13 +310,13 @@ impl Sides {
                 return None;
             }
         }
-        Some((self.worth(left) + self.worth(right)) - self.parent)
+        Some((self.score(left) + self.score(right)) - self.parent_score)
     }
 }
 
 /// Applies soft thresholding: sign(g) · max(|g| − l1, 0).
 #[inline(always)]
-fn soft(g: f64, l1: f64) -> f64 {
+fn soft_threshold(g: f64, l1: f64) -> f64 {
     let rest = g.abs() - l1;
     let rest = if rest > 0.0 { rest } else { 0.0 };
     if g < 0.0 { -rest } else { rest }
@@ -324,8 +326,8 @@ fn soft(g: f64, l1: f64) -> f64 {
 /// positive.
 pub fn leaf_value(g: f64, h: f64, l1: f64, l2: f64, bounds: [f64; 2]) -> f64 {
     let h = h + l2;
-    let free = if h > 0.0 { -soft(g, l1) / h } else { 0.0 };
-    let value = if free < bounds[0] { bounds[0] } else { free };
+    let unclamped = if h > 0.0 { -soft_threshold(g, l1) / h } else { 0.0 };
+    let value = if unclamped < bounds[0] { bounds[0] } else { unclamped };
     let value = if value > bounds[1] { bounds[1] } else { value };
     // Adding 0 turns −0 into +0.
     value + 0.0
@@ -335,8 +337,15 @@ pub fn leaf_value(g: f64, h: f64, l1: f64, l2: f64, bounds: [f64; 2]) -> f64 {
 /// left.
 ///
 /// `centers` holds the bin centers. If `random_bits` is set, only the random threshold that it selects is tried.
-fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monotone: i8, only: Option<u64>) -> Option<Found> {
-    let count = places.len();
+fn search_numeric(
+    level: SimdLevel,
+    evaluator: &SplitEvaluator,
+    cells: FeatureCells<'_>,
+    centers: &[f64],
+    monotone: i8,
+    random_bits: Option<u64>,
+) -> Option<FeatureSplit> {
+    let count = centers.len();
     let missing = cells.at(count);
     let has_missing = missing != [0; 2];
     // Putting all value bins on the left is only a split if missing values go right.
@@ -344,67 +353,67 @@ fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monoto
     if last == 0 {
         return None;
     }
-    let prefix = level.run(Prefixes { cells, count: last });
+    let prefix = level.run(PrefixSumKernel { cells, count: last });
     // With a random threshold, the direction of missing values is random too.
-    let mut drawn_side = None;
-    let range = match only {
+    let mut random_direction = None;
+    let range = match random_bits {
         Some(bits) => {
-            let (hessian, all) = (&prefix.hessian[..last], (sides.total[1] - missing[1]) as f64);
+            let (hessian, all) = (&prefix.hessian[..last], (evaluator.total[1] - missing[1]) as f64);
             let first = hessian.iter().position(|&h| h > 0.0)?;
             let end = hessian.iter().position(|&h| h == all).unwrap_or(count - 1);
-            let bin = drawn(places, [first, end], bits);
-            drawn_side = Some(missing_side(first < end, bits));
+            let bin = random_threshold_bin(centers, [first, end], bits);
+            random_direction = Some(random_missing_left(first < end, bits));
             bin..bin + 1
         }
         None => 0..last,
     };
-    let mut best: Option<Found> = None;
+    let mut best: Option<FeatureSplit> = None;
     for with_missing in [false, true] {
-        if has_missing && drawn_side.is_some_and(|side| side != with_missing) {
+        if has_missing && random_direction.is_some_and(|side| side != with_missing) {
             continue;
         }
         if with_missing && !has_missing {
             break;
         }
-        let more = if with_missing { missing } else { [0; 2] };
-        let view = Scan { sides, prefix: &prefix, range: range.clone(), more };
-        let Some((bin, gain)) = view.best(level, cells, monotone) else { continue };
+        let extra_left = if with_missing { missing } else { [0; 2] };
+        let scan = ThresholdScan { evaluator, prefix: &prefix, range: range.clone(), extra_left };
+        let Some((bin, gain)) = scan.best(level, cells, monotone) else { continue };
         if best.is_none_or(|b| gain > b.gain) {
-            let left = before(cells, bin + 1, more);
+            let left = left_sums(cells, bin + 1, extra_left);
             // If the node has no missing values, the default direction is the heavier child.
-            let missing_left = if has_missing { with_missing } else { 2 * left[1] >= sides.total[1] };
-            best = Some(Found { gain, rule: Rule::Below { bin: bin as u8, missing_left }, left, more_l2: 0.0 });
+            let missing_left = if has_missing { with_missing } else { 2 * left[1] >= evaluator.total[1] };
+            best = Some(FeatureSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left, extra_l2: 0.0 });
         }
     }
     best
 }
 
 /// Like [`search_numeric`], but takes only the occupied bins and their sums, in ascending order.
-pub(super) fn numeric_of_few(
-    sides: &Sides,
-    met: &[(u8, Pair)],
-    places: &[f64],
+pub(super) fn search_numeric_sparse(
+    evaluator: &SplitEvaluator,
+    occupied: &[(u8, GradientPair)],
+    centers: &[f64],
     monotone: i8,
-    only: Option<u64>,
-) -> Option<Found> {
-    let count = places.len();
-    let (numbers, missing) = match met.split_last() {
-        Some((&(bin, sums), numbers)) if usize::from(bin) == count => (numbers, Some(sums)),
-        _ => (met, None),
+    random: Option<u64>,
+) -> Option<FeatureSplit> {
+    let count = centers.len();
+    let (value_bins, missing) = match occupied.split_last() {
+        Some((&(bin, sums), value_bins)) if usize::from(bin) == count => (value_bins, Some(sums)),
+        _ => (occupied, None),
     };
-    let has_weight = |(_, sums): &&(u8, Pair)| sums[1] > 0;
-    let ends = [numbers.iter().find(has_weight)?, numbers.iter().rfind(has_weight)?].map(|(bin, _)| usize::from(*bin));
-    let drawn_side = only.map(|bits| missing_side(ends[0] < ends[1], bits));
-    let only = only.map(|bits| drawn(places, ends, bits));
-    let mut best: Option<Found> = None;
-    let mut try_at = |bin: u8, left: Pair, missing_left: Option<bool>| {
-        if let Some(gain) = sides.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.gain)) {
-            let missing_left = missing_left.unwrap_or(2 * left[1] >= sides.total[1]);
-            best = Some(Found { gain, rule: Rule::Below { bin, missing_left }, left, more_l2: 0.0 });
+    let has_weight = |(_, sums): &&(u8, GradientPair)| sums[1] > 0;
+    let ends = [value_bins.iter().find(has_weight)?, value_bins.iter().rfind(has_weight)?].map(|(bin, _)| usize::from(*bin));
+    let random_direction = random.map(|bits| random_missing_left(ends[0] < ends[1], bits));
+    let random = random.map(|bits| random_threshold_bin(centers, ends, bits));
+    let mut best: Option<FeatureSplit> = None;
+    let mut try_at = |bin: u8, left: GradientPair, missing_left: Option<bool>| {
+        if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.gain)) {
+            let missing_left = missing_left.unwrap_or(2 * left[1] >= evaluator.total[1]);
+            best = Some(FeatureSplit { gain, rule: SplitRule::Below { bin, missing_left }, left, extra_l2: 0.0 });
         }
     };
     for with_missing in [false, true] {
-        if missing.is_some() && drawn_side.is_some_and(|side| side != with_missing) {
+        if missing.is_some() && random_direction.is_some_and(|side| side != with_missing) {
             continue;
         }
         if with_missing && missing.is_none() {
@@ -412,15 +421,15 @@ pub(super) fn numeric_of_few(
         }
         let mut left = missing.filter(|_| with_missing).unwrap_or_default();
         let missing_left = missing.map(|_| with_missing);
-        if only.is_none() && with_missing && numbers[0].0 > 0 {
+        if random.is_none() && with_missing && value_bins[0].0 > 0 {
             try_at(0, left, missing_left);
         }
-        for (i, &(bin, sums)) in numbers.iter().enumerate() {
+        for (i, &(bin, sums)) in value_bins.iter().enumerate() {
             left = [left[0] + sums[0], left[1] + sums[1]];
-            let next = numbers.get(i + 1).map_or(usize::MAX, |next| usize::from(next.0));
-            match only {
+            let next = value_bins.get(i + 1).map_or(usize::MAX, |next| usize::from(next.0));
+            match random {
                 None => try_at(bin, left, missing_left),
-                Some(only) if (usize::from(bin)..next).contains(&only) => try_at(only as u8, left, missing_left),
+                Some(random) if (usize::from(bin)..next).contains(&random) => try_at(random as u8, left, missing_left),
                 Some(_) => {}
             }
         }
@@ -429,32 +438,32 @@ pub(super) fn numeric_of_few(
 }
 
 /// Returns the sums of the bins before `bin`, plus `extra`.
-fn before(cells: Cells<'_>, bin: usize, more: Pair) -> Pair {
-    let own = cells.before(bin);
-    [own[0] + more[0], own[1] + more[1]]
+fn left_sums(cells: FeatureCells<'_>, bin: usize, extra: GradientPair) -> GradientPair {
+    let prefix = cells.sum_before(bin);
+    [prefix[0] + extra[0], prefix[1] + extra[1]]
 }
 
 /// The inclusive prefix sums of a feature's bins, as `f64`. Integers below 2⁵³ are exact, and so are their sums and
 /// differences.
-struct Prefix {
+struct PrefixSums {
     gradient: [f64; CELLS],
     hessian: [f64; CELLS],
 }
 
-struct Prefixes<'a> {
-    cells: Cells<'a>,
+struct PrefixSumKernel<'a> {
+    cells: FeatureCells<'a>,
     /// The number of bins to sum.
     count: usize,
 }
 
-impl Kernel for Prefixes<'_> {
-    type Output = Prefix;
+impl SimdKernel for PrefixSumKernel<'_> {
+    type Output = PrefixSums;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Prefix {
-        let mut out = Prefix { gradient: [0.0; CELLS], hessian: [0.0; CELLS] };
+    fn run<V: SimdVector>(self) -> PrefixSums {
+        let mut out = PrefixSums { gradient: [0.0; CELLS], hessian: [0.0; CELLS] };
         match self.cells {
-            Cells::Packed(words) => {
+            FeatureCells::Packed(words) => {
                 let (mut sums, mut sum) = ([0u64; CELLS], 0u64);
                 for (out, word) in sums.iter_mut().zip(words).take(self.count) {
                     sum = sum.wrapping_add(*word);
@@ -465,7 +474,7 @@ impl Kernel for Prefixes<'_> {
                     out.hessian[i] = f64::from(sum as u32);
                 }
             }
-            Cells::Wide(pairs) => {
+            FeatureCells::Wide(pairs) => {
                 let mut sum = [0i64; 2];
                 for (i, pair) in pairs.iter().enumerate().take(self.count) {
                     sum = [sum[0] + pair[0], sum[1] + pair[1]];
@@ -482,41 +491,41 @@ impl Kernel for Prefixes<'_> {
 ///
 /// It samples a value uniformly between their centers, and returns the last bin whose center does not exceed it (P.
 /// Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
-pub fn drawn(places: &[f64], [first, last]: [usize; 2], bits: u64) -> usize {
-    let (low, high) = (places[first], places[last]);
+pub fn random_threshold_bin(centers: &[f64], [first, last]: [usize; 2], bits: u64) -> usize {
+    let (low, high) = (centers[first], centers[last]);
     let at = low + (bits >> 11) as f64 / (1u64 << 53) as f64 * (high - low);
-    let below = places[first..last].iter().take_while(|&&place| place <= at).count();
+    let below = centers[first..last].iter().take_while(|&&center| center <= at).count();
     first + below.max(1) - 1
 }
 
 /// Returns whether missing values go left of a random threshold, using a bit that [`random_threshold_bin`] ignores.
 /// They go right if all other values are in one bin.
-pub fn missing_side(are_apart: bool, bits: u64) -> bool {
-    are_apart && bits & 1 == 1
+pub fn random_missing_left(has_several_bins: bool, bits: u64) -> bool {
+    has_several_bins && bits & 1 == 1
 }
 
 /// A vectorized scan over a range of thresholds, with `extra_left` always in the left child. Its gains are identical to
 /// those of [`SplitEvaluator::gain`] without constraints.
-struct Scan<'a> {
-    sides: &'a Sides,
-    prefix: &'a Prefix,
+struct ThresholdScan<'a> {
+    evaluator: &'a SplitEvaluator,
+    prefix: &'a PrefixSums,
     range: std::ops::Range<usize>,
-    more: Pair,
+    extra_left: GradientPair,
 }
 
-impl Scan<'_> {
+impl ThresholdScan<'_> {
     /// Returns the best threshold and its gain, preferring the first on a tie.
-    fn best(self, level: Level, cells: Cells<'_>, monotone: i8) -> Option<(usize, f64)> {
-        let sides = self.sides;
-        if monotone == 0 && !sides.is_bounded() && sides.l1 == 0.0 {
+    fn best(self, level: SimdLevel, cells: FeatureCells<'_>, monotone: i8) -> Option<(usize, f64)> {
+        let evaluator = self.evaluator;
+        if monotone == 0 && !evaluator.is_bounded() && evaluator.l1 == 0.0 {
             return level.run(self);
         }
         let mut best: Option<(usize, f64)> = None;
-        let mut left = before(cells, self.range.start, self.more);
+        let mut left = left_sums(cells, self.range.start, self.extra_left);
         for bin in self.range {
             let cell = cells.at(bin);
             left = [left[0] + cell[0], left[1] + cell[1]];
-            if let Some(gain) = sides.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.1)) {
+            if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.1)) {
                 best = Some((bin, gain));
             }
         }
@@ -527,14 +536,14 @@ impl Scan<'_> {
 /// The number of thresholds evaluated at a time.
 const LANES: usize = 8;
 
-impl Kernel for Scan<'_> {
+impl SimdKernel for ThresholdScan<'_> {
     type Output = Option<(usize, f64)>;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> Self::Output {
-        let Self { sides, prefix, range, more } = self;
-        let ([gu, hu], l2, least, parent) = (sides.units, sides.l2, sides.least, sides.parent);
-        let ([tg, th], [mg, mh]) = (sides.total.map(|x| x as f64), more.map(|x| x as f64));
+    fn run<V: SimdVector>(self) -> Self::Output {
+        let Self { evaluator, prefix, range, extra_left } = self;
+        let ([gu, hu], l2, min_hessian, parent) = (evaluator.units, evaluator.l2, evaluator.min_hessian, evaluator.parent_score);
+        let ([tg, th], [mg, mh]) = (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
         let mut gains = [f64::NEG_INFINITY; CELLS];
         let blocks = range.end.div_ceil(LANES);
         let sums = prefix.gradient.as_chunks::<LANES>().0.iter().zip(prefix.hessian.as_chunks::<LANES>().0);
@@ -544,19 +553,19 @@ impl Kernel for Scan<'_> {
                 let (rg, rh) = (tg - lg, th - lh);
                 let (left, right) = (lg * gu, rg * gu);
                 let gain = left * left / (lh * hu + l2) + right * right / (rh * hu + l2) - parent;
-                gains[l] = if lh >= least && rh >= least { gain } else { f64::NEG_INFINITY };
+                gains[l] = if lh >= min_hessian && rh >= min_hessian { gain } else { f64::NEG_INFINITY };
             }
         }
         let gains = &mut gains[..blocks * LANES];
         gains[..range.start].fill(f64::NEG_INFINITY);
         gains[range.end..].fill(f64::NEG_INFINITY);
-        let mut most = [f64::NEG_INFINITY; LANES];
+        let mut max_gain = [f64::NEG_INFINITY; LANES];
         for gains in gains.as_chunks::<LANES>().0 {
             for l in 0..LANES {
-                most[l] = if gains[l] > most[l] { gains[l] } else { most[l] };
+                max_gain[l] = if gains[l] > max_gain[l] { gains[l] } else { max_gain[l] };
             }
         }
-        let best = most.into_iter().fold(f64::NEG_INFINITY, |a, b| if b > a { b } else { a });
+        let best = max_gain.into_iter().fold(f64::NEG_INFINITY, |a, b| if b > a { b } else { a });
         let bin = gains.iter().position(|&gain| gain == best)?;
         (best > f64::NEG_INFINITY).then_some((bin, best))
     }

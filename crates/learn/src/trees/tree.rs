@@ -3,15 +3,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bins::{Bins, FeatureBins};
-use super::grown::{Grown, Rule};
+use super::binned_tree::{BinnedTree, SplitRule};
+use super::bins::{BinMappers, FeatureBins};
 
 /// A binary decision tree.
 ///
 /// A non-negative child is a split index, and a negative one is the leaf `!child`. Split 0 is the root. A tree without
 /// splits consists of leaf 0.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Tree {
+pub struct DecisionTree {
     /// The feature of each split.
     pub feature: Vec<u32>,
     /// The threshold of each split: `x <= threshold` goes left. It is 0 for categorical splits.
@@ -38,40 +38,40 @@ pub struct Tree {
     pub leaf_rows: Vec<u64>,
 }
 
-impl Tree {
+impl DecisionTree {
     /// Converts a binned tree, replacing bins with thresholds and categories.
-    pub fn new(grown: &Grown, bins: &Bins) -> Self {
-        let split_of = grown.split_of();
+    pub fn new(binned: &BinnedTree, bins: &BinMappers) -> Self {
+        let split_of = binned.node_splits();
         let mut out = Self::default();
         let mut child = vec![0; split_of.len()];
         for (node, split) in split_of.iter().enumerate() {
             child[node] = match split {
                 Some(i) => *i as i32,
                 None => {
-                    out.value.push(grown.values[node]);
-                    out.leaf_cover.push(grown.covers[node]);
-                    out.leaf_rows.push(grown.rows[node]);
+                    out.value.push(binned.values[node]);
+                    out.leaf_cover.push(binned.covers[node]);
+                    out.leaf_rows.push(binned.rows[node]);
                     !(out.value.len() as i32 - 1)
                 }
             };
         }
-        for (i, split) in grown.splits.iter().enumerate() {
+        for (i, split) in binned.splits.iter().enumerate() {
             out.feature.push(bins.source(split.feature));
             out.left.push(child[2 * i + 1]);
             out.right.push(child[2 * i + 2]);
             out.gain.push(split.gain);
-            out.cover.push(grown.covers[split.node as usize]);
+            out.cover.push(binned.covers[split.node as usize]);
             out.push_rule(split.rule, &bins.features[split.feature as usize]);
         }
         out
     }
 
-    fn push_rule(&mut self, rule: Rule, feature: &FeatureBins) {
-        let missing = feature.missing();
+    fn push_rule(&mut self, rule: SplitRule, feature: &FeatureBins) {
+        let missing = feature.missing_bin();
         self.missing_left.push(rule.goes_left(missing, missing));
         let (mut threshold, mut slots) = (0.0, Vec::new());
         match (feature, rule) {
-            (FeatureBins::Numeric { edges, .. }, Rule::Below { bin, .. }) => {
+            (FeatureBins::Numeric { edges, .. }, SplitRule::Below { bin, .. }) => {
                 // A bin past the last edge sends every non-missing value left.
                 threshold = edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX));
             }
@@ -79,7 +79,7 @@ impl Tree {
                 let left = (0..bins.len() as u32).filter(|&slot| rule.goes_left(bins[slot as usize], missing));
                 slots = left.collect();
             }
-            (FeatureBins::Numeric { .. }, Rule::Among(_)) => {}
+            (FeatureBins::Numeric { .. }, SplitRule::Among(_)) => {}
         }
         self.threshold.push(threshold);
         self.slots.push(slots);
@@ -98,7 +98,7 @@ impl Tree {
 
     /// Returns whether the tree is well formed: the array lengths agree, all feature indices are below `features`, and
     /// every child exists, follows its parent and has only one parent.
-    pub fn is_sound(&self, features: usize) -> bool {
+    pub fn is_valid(&self, features: usize) -> bool {
         let n = self.splits();
         let lengths = [
             self.threshold.len(),
@@ -121,8 +121,8 @@ impl Tree {
     /// Returns whether no node has two parents.
     fn has_one_parent_each(&self) -> bool {
         let n = self.splits();
-        let mut met = vec![false; 2 * n + 1];
-        let place = |child: i32| if child < 0 { n + !child as usize } else { child as usize };
-        self.left.iter().chain(&self.right).all(|child| !std::mem::replace(&mut met[place(*child)], true))
+        let mut visited = vec![false; 2 * n + 1];
+        let node_index = |child: i32| if child < 0 { n + !child as usize } else { child as usize };
+        self.left.iter().chain(&self.right).all(|child| !std::mem::replace(&mut visited[node_index(*child)], true))
     }
 }

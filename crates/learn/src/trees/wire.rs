@@ -6,28 +6,28 @@
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::kernels::level::Kernel;
-use crate::kernels::{Level, Vector};
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{SimdLevel, SimdVector};
 
 use super::CELLS;
-use super::few::Few;
-use super::histogram::{FLUSH, Histogram, Pair, pack_sums, unpack};
-use super::sums::Sums;
+use super::histogram::{GradientPair, Histogram, MAX_PACKED_ROWS, pack_sums, unpack};
+use super::node_sums::NodeSums;
+use super::small_node_rows::SmallNodeRows;
 
 /// The number of cells per bitmap word.
-const GROUP: usize = 64;
+const CELLS_PER_WORD: usize = 64;
 /// The size of the header: the row count, the feature count and the two byte widths.
-const HEAD: usize = 14;
+const HEADER_BYTES: usize = 14;
 /// The maximum size of an encoded cell.
-const MOST: usize = 16;
-const DAMAGED: &str = "truncated or corrupt histogram";
+const MAX_CELL_BYTES: usize = 16;
+const CORRUPT_HISTOGRAM: &str = "truncated or corrupt histogram";
 
 impl PartialEq for Histogram {
     fn eq(&self, other: &Self) -> bool {
-        if let (Some(a), Some(b)) = (self.few(), other.few()) {
+        if let (Some(a), Some(b)) = (self.as_small_rows(), other.as_small_rows()) {
             return a == b;
         }
-        let (a, b) = (self.spread_out(), other.spread_out());
+        let (a, b) = (self.to_expanded(), other.to_expanded());
         a.rows() == b.rows() && a.features() == b.features() && (0..a.features()).all(|j| a.feature(j) == b.feature(j))
     }
 }
@@ -39,21 +39,25 @@ impl Serialize for Histogram {
 }
 
 fn encode_histogram(histogram: &Histogram) -> Vec<u8> {
-    if let Some(few) = histogram.few() {
-        let mut out = head(histogram, [0; 2]);
-        few.write(&mut out);
+    if let Some(small_rows) = histogram.as_small_rows() {
+        let mut out = header(histogram, [0; 2]);
+        small_rows.write(&mut out);
         return out;
     }
-    let settled = histogram.settled();
-    match settled.words() {
-        Some(words) => write(&settled, words),
-        None => write(&settled, &(0..settled.features()).flat_map(|j| settled.feature(j)).collect::<Vec<Pair>>()),
+    let normalized = histogram.normalized();
+    match normalized.words() {
+        Some(words) => write(&normalized, words),
+        None => {
+            write(&normalized, &(0..normalized.features()).flat_map(|j| normalized.feature(j)).collect::<Vec<GradientPair>>())
+        }
     }
 }
 
 /// Encodes and decodes a list of histograms in parallel. The bytes are those of a sequence of single histograms.
 pub(super) mod list {
-    use super::{DAMAGED, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, encode_histogram, read};
+    use super::{
+        CORRUPT_HISTOGRAM, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, encode_histogram, read,
+    };
     use crate::parallel::map_in_pool;
     use crate::trees::partial::is_worth_threads;
 
@@ -76,7 +80,7 @@ pub(super) mod list {
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Histogram>, D::Error> {
         let encoded = Vec::<&'de [u8]>::deserialize(deserializer)?;
         let is_large = encoded.iter().map(|bytes| bytes.len()).sum::<usize>() >= MIN_BYTES;
-        map_in_pool(encoded, is_large, read).into_iter().collect::<Option<_>>().ok_or_else(|| D::Error::custom(DAMAGED))
+        map_in_pool(encoded, is_large, read).into_iter().collect::<Option<_>>().ok_or_else(|| D::Error::custom(CORRUPT_HISTOGRAM))
     }
 }
 
@@ -91,7 +95,7 @@ impl<'de> Deserialize<'de> for Histogram {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Histogram, E> {
-                read(bytes).ok_or_else(|| E::custom(DAMAGED))
+                read(bytes).ok_or_else(|| E::custom(CORRUPT_HISTOGRAM))
             }
         }
         deserializer.deserialize_bytes(Bytes)
@@ -100,48 +104,48 @@ impl<'de> Deserialize<'de> for Histogram {
 
 /// A histogram cell in packed or wide form.
 trait Cell: Copy + Default {
-    fn pair(self) -> Pair;
-    fn of(pair: Pair) -> Self;
+    fn pair(self) -> GradientPair;
+    fn from_pair(pair: GradientPair) -> Self;
 }
 
 impl Cell for u64 {
     #[inline(always)]
-    fn pair(self) -> Pair {
+    fn pair(self) -> GradientPair {
         unpack(self)
     }
 
     #[inline(always)]
-    fn of(pair: Pair) -> Self {
+    fn from_pair(pair: GradientPair) -> Self {
         pack_sums(pair)
     }
 }
 
-impl Cell for Pair {
+impl Cell for GradientPair {
     #[inline(always)]
-    fn pair(self) -> Pair {
+    fn pair(self) -> GradientPair {
         self
     }
 
     #[inline(always)]
-    fn of(pair: Pair) -> Self {
+    fn from_pair(pair: GradientPair) -> Self {
         pair
     }
 }
 
 /// Builds the bitmap of non-empty cells, and returns the bitwise OR of the significant bits of all gradients and of all
 /// Hessians.
-struct Look<'a, C> {
+struct OccupancyKernel<'a, C> {
     cells: &'a [C],
     words: &'a mut Vec<u64>,
 }
 
-impl<C: Cell> Kernel for Look<'_, C> {
+impl<C: Cell> SimdKernel for OccupancyKernel<'_, C> {
     type Output = [u64; 2];
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> [u64; 2] {
+    fn run<V: SimdVector>(self) -> [u64; 2] {
         let (mut gradient, mut hessian) = (0u64, 0u64);
-        for group in self.cells.as_chunks::<GROUP>().0 {
+        for group in self.cells.as_chunks::<CELLS_PER_WORD>().0 {
             let mut word = 0u64;
             for (i, cell) in group.iter().enumerate() {
                 let [g, h] = cell.pair();
@@ -162,31 +166,31 @@ fn widths([signed, unsigned]: [u64; 2]) -> [usize; 2] {
 }
 
 /// Returns the header. Widths of 0 indicate that rows follow instead of cells.
-fn head(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
+fn header(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
     let features = (histogram.features() as u32).to_le_bytes();
     [&histogram.rows().to_le_bytes()[..], &features, &widths.map(|w| w as u8)].concat()
 }
 
 fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
-    let mut words = Vec::with_capacity(cells.len() / GROUP);
-    let widths = widths(Level::detect().run(Look { cells, words: &mut words }));
+    let mut words = Vec::with_capacity(cells.len() / CELLS_PER_WORD);
+    let widths = widths(SimdLevel::detect().run(OccupancyKernel { cells, words: &mut words }));
     let count: usize = words.iter().map(|w| w.count_ones() as usize).sum();
-    let start = HEAD + words.len() * 8;
+    let start = HEADER_BYTES + words.len() * 8;
     let end = start + count * (widths[0] + widths[1]);
     // Cells are written with fixed-size stores. The next cell overwrites the excess bytes, and those of the last cell
     // are truncated.
-    let mut out = vec![0; end + MOST];
-    out[..HEAD].copy_from_slice(&head(histogram, widths));
-    let (bits, rest) = out[HEAD..].split_at_mut(words.len() * 8);
+    let mut out = vec![0; end + MAX_CELL_BYTES];
+    out[..HEADER_BYTES].copy_from_slice(&header(histogram, widths));
+    let (bits, rest) = out[HEADER_BYTES..].split_at_mut(words.len() * 8);
     for (bits, word) in bits.as_chunks_mut::<8>().0.iter_mut().zip(&words) {
         *bits = word.to_le_bytes();
     }
     if widths == [3, 3] {
-        put::<C, 8>(cells, &words, [3, 3], rest)
+        write_cells::<C, 8>(cells, &words, [3, 3], rest)
     } else if widths[0] + widths[1] <= 8 {
-        put::<C, 8>(cells, &words, widths, rest)
+        write_cells::<C, 8>(cells, &words, widths, rest)
     } else {
-        put::<C, MOST>(cells, &words, widths, rest)
+        write_cells::<C, MAX_CELL_BYTES>(cells, &words, widths, rest)
     }
     out.truncate(end);
     out
@@ -194,10 +198,10 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
 
 /// Writes the non-empty cells consecutively, using stores of `WRITTEN` bytes.
 #[inline(always)]
-fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize; 2], out: &mut [u8]) {
+fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize; 2], out: &mut [u8]) {
     let (size, shift) = (widths[0] + widths[1], 8 * widths[0] as u32);
     let mut at = 0;
-    let mut one = |cell: C| {
+    let mut write_cell = |cell: C| {
         let [g, h] = cell.pair();
         let bytes: &mut [u8] = &mut out[at..at + WRITTEN];
         if WRITTEN == 8 {
@@ -209,16 +213,16 @@ fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize
         }
         at += size;
     };
-    for (group, &word) in cells.as_chunks::<GROUP>().0.iter().zip(words) {
-        set_bits(word, |i| one(group[i]));
+    for (group, &word) in cells.as_chunks::<CELLS_PER_WORD>().0.iter().zip(words) {
+        for_each_set_bit(word, |i| write_cell(group[i]));
     }
 }
 
 /// Calls `visit` with the position of each set bit, in ascending order.
 #[inline(always)]
-fn set_bits(mut word: u64, mut take: impl FnMut(usize)) {
+fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
     while word != 0 {
-        take(word.trailing_zeros() as usize);
+        visit(word.trailing_zeros() as usize);
         word &= word - 1;
     }
 }
@@ -229,39 +233,41 @@ fn read(bytes: &[u8]) -> Option<Histogram> {
     let (widths, bytes) = bytes.split_first_chunk::<2>()?;
     let (rows, features) = (u64::from_le_bytes(*rows), u32::from_le_bytes(*features) as usize);
     if widths == &[0; 2] {
-        let few = Few::read(features, usize::try_from(rows).ok()?, bytes)?;
-        return Some(Histogram::of_sums(features, rows, Sums::Few(few)));
+        let small_rows = SmallNodeRows::read(features, usize::try_from(rows).ok()?, bytes)?;
+        return Some(Histogram::from_sums(features, rows, NodeSums::Rows(small_rows)));
     }
     let widths = widths.map(usize::from);
     let (bits, cells) = bytes.split_at_checked(features.checked_mul(CELLS / 8)?)?;
     let words: Vec<u64> = bits.as_chunks::<8>().0.iter().map(|b| u64::from_le_bytes(*b)).collect();
     let count: usize = words.iter().map(|w| w.count_ones() as usize).sum();
-    let most = if rows <= FLUSH as u64 { 4 } else { 8 };
-    let is_whole = widths.iter().all(|w| (1..=most).contains(w)) && Some(cells.len()) == count.checked_mul(widths[0] + widths[1]);
-    if !is_whole {
+    let max_width = if rows <= MAX_PACKED_ROWS as u64 { 4 } else { 8 };
+    let is_valid =
+        widths.iter().all(|w| (1..=max_width).contains(w)) && Some(cells.len()) == count.checked_mul(widths[0] + widths[1]);
+    if !is_valid {
         return None;
     }
     let sums = match widths {
-        _ if rows > FLUSH as u64 => Sums::Wide(get(&words, widths, cells)),
+        _ if rows > MAX_PACKED_ROWS as u64 => NodeSums::Wide(read_cells(&words, widths, cells)),
         // Specialize for the most common widths.
-        [3, 3] => Sums::Packed(get(&words, [3, 3], cells)),
-        _ => Sums::Packed(get(&words, widths, cells)),
+        [3, 3] => NodeSums::Packed(read_cells(&words, [3, 3], cells)),
+        _ => NodeSums::Packed(read_cells(&words, widths, cells)),
     };
-    Some(Histogram::of_sums(features, rows, sums))
+    Some(Histogram::from_sums(features, rows, sums))
 }
 
 /// Decodes the cells that the bitmap marks as non-empty, and leaves the others zero.
 #[inline(always)]
-fn get<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
-    let mut out = vec![C::default(); words.len() * GROUP];
-    let free = widths.map(|w| 64 - 8 * w as u32);
+fn read_cells<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
+    let mut out = vec![C::default(); words.len() * CELLS_PER_WORD];
+    let unused_bits = widths.map(|w| 64 - 8 * w as u32);
     let size = widths[0] + widths[1];
     let mut at = 0;
-    for (group, mut word) in out.as_chunks_mut::<GROUP>().0.iter_mut().zip(words.iter().copied()) {
+    for (group, mut word) in out.as_chunks_mut::<CELLS_PER_WORD>().0.iter_mut().zip(words.iter().copied()) {
         while word != 0 {
-            let g = number(bytes, at);
-            let h = if size <= 8 { g >> (8 * widths[0] as u32) } else { number(bytes, at + widths[0]) };
-            group[word.trailing_zeros() as usize] = C::of([(g << free[0]) as i64 >> free[0], (h << free[1] >> free[1]) as i64]);
+            let g = read_u64_padded(bytes, at);
+            let h = if size <= 8 { g >> (8 * widths[0] as u32) } else { read_u64_padded(bytes, at + widths[0]) };
+            group[word.trailing_zeros() as usize] =
+                C::from_pair([(g << unused_bits[0]) as i64 >> unused_bits[0], (h << unused_bits[1] >> unused_bits[1]) as i64]);
             (at, word) = (at + size, word & (word - 1));
         }
     }
@@ -270,9 +276,9 @@ fn get<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
 
 /// Reads a little-endian `u64`, padding with zeros past the end.
 #[inline(always)]
-fn number(bytes: &[u8], at: usize) -> u64 {
-    if let Some(whole) = bytes.get(at..at + 8) {
-        return u64::from_le_bytes(whole.try_into().expect("eight bytes"));
+fn read_u64_padded(bytes: &[u8], at: usize) -> u64 {
+    if let Some(word) = bytes.get(at..at + 8) {
+        return u64::from_le_bytes(word.try_into().expect("eight bytes"));
     }
     let mut all = [0; 8];
     let rest = &bytes[at..];
@@ -287,7 +293,7 @@ mod tests {
     use crate::program::{decode, encode};
 
     #[test]
-    fn widths_are_the_fewest_bytes() {
+    fn byte_widths_are_minimal() {
         let of = |g: i64, h: i64| widths([(g ^ (g >> 63)) as u64, h as u64]);
         for (g, h, want) in
             [(0, 0, [1, 1]), (-128, 255, [1, 1]), (-129, 256, [2, 2]), (128, 0xffff, [2, 2]), (-0x8001, 1, [3, 1])]
@@ -295,8 +301,8 @@ mod tests {
             assert_eq!(of(g, h), want, "{g} {h}");
         }
         for size in 1..=8 {
-            let most = i64::MAX >> (64 - 8 * size);
-            assert_eq!((of(most, most)[0], of(!most, 1)[0]), (size, size));
+            let max = i64::MAX >> (64 - 8 * size);
+            assert_eq!((of(max, max)[0], of(!max, 1)[0]), (size, size));
         }
     }
 
@@ -305,14 +311,14 @@ mod tests {
         for i in (0..pairs.len()).step_by(step) {
             pairs[i] = [size * (i as i64 % 5 - 2), size / 2 * (i as i64 % 3) + 1];
         }
-        Histogram::of_sums(3, rows, Sums::of_pairs(pairs, rows))
+        Histogram::from_sums(3, rows, NodeSums::from_pairs(pairs, rows))
     }
 
     #[test]
-    fn a_histogram_comes_back_and_damage_is_an_error() {
-        let few = FLUSH as u64;
+    fn histograms_round_trip_and_corruption_is_detected() {
+        let packed_limit = MAX_PACKED_ROWS as u64;
         let sizes = [1i64, 100, 30_000, 1 << 20, 1 << 28, 1 << 40, 1 << 50, 1 << 60];
-        for (rows, size) in sizes.iter().flat_map(|&size| [(few, size.min(1 << 28)), (few + 1, size)]) {
+        for (rows, size) in sizes.iter().flat_map(|&size| [(packed_limit, size.min(1 << 28)), (packed_limit + 1, size)]) {
             for step in [1, 7] {
                 let histogram = histogram(rows, size, step);
                 let bytes = encode(&histogram);
@@ -328,9 +334,9 @@ mod tests {
             }
         }
         // A row count within the packed limit is invalid with sums that do not fit a packed word.
-        let mut bytes = encode(&histogram(few + 1, 1 << 40, 1));
-        let at = bytes.windows(8).position(|w| w == (few + 1).to_le_bytes()).unwrap();
-        bytes[at..at + 8].copy_from_slice(&few.to_le_bytes());
+        let mut bytes = encode(&histogram(packed_limit + 1, 1 << 40, 1));
+        let at = bytes.windows(8).position(|w| w == (packed_limit + 1).to_le_bytes()).unwrap();
+        bytes[at..at + 8].copy_from_slice(&packed_limit.to_le_bytes());
         assert!(decode::<Histogram>("partial", &bytes).is_err());
     }
 }

@@ -5,19 +5,19 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::{Value, json};
-use sheaf_learn::kernels::Level;
-use sheaf_learn::metrics::assess::Assessment;
-use sheaf_learn::model::Task;
-use sheaf_learn::program::{Program, ProgramSpec, run, together};
-use sheaf_learn::registry::{ALGORITHMS, Entry, Kind};
-use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Segment};
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_learn::metrics::assess::AssessmentSpec;
+use sheaf_learn::model::PredictionTask;
+use sheaf_learn::program::{DistributedProgram, ProgramSpec, run, shared_scan};
+use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry};
+use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
-use super::sums;
+use super::integer_program;
 
 const ROWS: usize = 3_000;
 
 /// Returns the parameter sets with which a learner is tested.
-fn variants(entry: &Entry) -> Vec<Value> {
+fn variants(entry: &RegistryEntry) -> Vec<Value> {
     match entry.name {
         "linear_regression" => vec![
             json!({}),
@@ -61,12 +61,12 @@ fn variants(entry: &Entry) -> Vec<Value> {
                 "max_drop": 3, "seed": 2}),
             json!({"objective": "absolute", "trees": 4, "max_leaves": 4, "boosting": "dart", "drop_rate": 0.6, "skip_drop": 0,
                 "learning_rate": 0.5}),
-            json!({"objective": "binary", "trees": 2, "max_leaves": 4, "warm_start": earlier(entry, json!({"objective": "binary",
+            json!({"objective": "binary", "trees": 2, "max_leaves": 4, "warm_start": warm_start_model(entry, json!({"objective": "binary",
                 "trees": 2, "max_leaves": 3}))}),
             json!({"objective": "absolute", "trees": 4, "max_leaves": 4, "boosting": "dart", "skip_drop": 0, "drop_rate": 0.5,
-                "warm_start": earlier(entry, json!({"objective": "absolute", "trees": 2, "max_leaves": 5}))}),
+                "warm_start": warm_start_model(entry, json!({"objective": "absolute", "trees": 2, "max_leaves": 5}))}),
             json!({"objective": "multiclass", "trees": 4, "max_leaves": 3, "boosting": "dart", "drop_rate": 0.6, "skip_drop": 0}),
-            json!({"objective": "multiclass", "trees": 2, "max_leaves": 3, "subsample": 0.8, "warm_start": earlier(entry,
+            json!({"objective": "multiclass", "trees": 2, "max_leaves": 3, "subsample": 0.8, "warm_start": warm_start_model(entry,
                 json!({"objective": "multiclass", "trees": 2, "max_leaves": 4}))}),
             json!({"objective": "lambdarank", "trees": 3, "max_leaves": 6, "truncation_level": 5, "early_stopping": {"rounds": 2}}),
             json!({"objective": "map", "trees": 2, "max_leaves": 4, "sigmoid": 2.0, "lambdarank_norm": false}),
@@ -94,20 +94,20 @@ fn variants(entry: &Entry) -> Vec<Value> {
 }
 
 /// Trains a model for use as a warm start.
-fn earlier(entry: &Entry, params: Value) -> Value {
+fn warm_start_model(entry: &RegistryEntry, params: Value) -> Value {
     let schema = schema_of(entry, &params);
     let spec = ProgramSpec { name: entry.name.into(), params, schema };
     run(spec.build().unwrap().as_ref(), &shards_of(&spec, 1_000)).unwrap()["model"].clone()
 }
 
-fn learners() -> impl Iterator<Item = &'static Entry> {
-    ALGORITHMS.iter().filter(|e| e.kind == Kind::Learner)
+fn learners() -> impl Iterator<Item = &'static RegistryEntry> {
+    ALGORITHMS.iter().filter(|e| e.kind == ProgramKind::Learner)
 }
 
 /// The subject of a conformance test: a registered program with its parameters, or the synthetic integer algorithm.
-pub enum Case {
-    Of(ProgramSpec),
-    Sums,
+pub enum ConformanceCase {
+    Registered(ProgramSpec),
+    IntegerProgram,
 }
 
 /// Returns a shared scan of two statistics, followed by each of them alone. One needs a single step and the other needs
@@ -115,70 +115,80 @@ pub enum Case {
 pub fn statistics() -> [ProgramSpec; 3] {
     let spec = |name: &str, params: Value, columns: Range<usize>| {
         let features = schema().features[columns].to_vec();
-        ProgramSpec { name: name.into(), params, schema: Schema { features, classes: Vec::new() } }
+        ProgramSpec { name: name.into(), params, schema: EncodedSchema { features, classes: Vec::new() } }
     };
     let quantiles = json!({"probabilities": [0.1, 0.5], "segment": "train"});
     let parts = [(("moments", json!({})), 2), (("quantiles", quantiles.clone()), 3)];
-    let both = together::params(parts.into_iter());
-    [spec(together::NAME, both, 0..5), spec("moments", json!({}), 0..2), spec("quantiles", quantiles, 2..5)]
+    let both = shared_scan::params(parts.into_iter());
+    [spec(shared_scan::NAME, both, 0..5), spec("moments", json!({}), 0..2), spec("quantiles", quantiles, 2..5)]
 }
 
-impl Case {
+impl ConformanceCase {
     /// Returns the dataset with the columns that this case uses.
     pub fn shards(&self, size: usize) -> Vec<EncodedShard> {
         match self {
-            Case::Of(spec) => shards_of(spec, size),
-            Case::Sums => shards(size),
+            ConformanceCase::Registered(spec) => shards_of(spec, size),
+            ConformanceCase::IntegerProgram => shards(size),
         }
     }
 
     /// Builds the program for the given SIMD instruction set.
-    pub fn build_at(&self, level: Level) -> Box<dyn Program> {
+    pub fn build_at(&self, level: SimdLevel) -> Box<dyn DistributedProgram> {
         match self {
-            Case::Of(spec) => spec.build_at(level).unwrap(),
-            Case::Sums => sums::program(),
+            ConformanceCase::Registered(spec) => spec.build_with_simd(level).unwrap(),
+            ConformanceCase::IntegerProgram => integer_program::program(),
         }
     }
 
     /// Builds the program for the widest available instruction set.
-    pub fn build(&self) -> Box<dyn Program> {
-        self.build_at(Level::detect())
+    pub fn build(&self) -> Box<dyn DistributedProgram> {
+        self.build_at(SimdLevel::detect())
     }
 }
 
-impl std::fmt::Display for Case {
+impl std::fmt::Display for ConformanceCase {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Case::Of(spec) => write!(f, "{} {}", spec.name, spec.params),
-            Case::Sums => f.write_str("sums"),
+            ConformanceCase::Registered(spec) => write!(f, "{} {}", spec.name, spec.params),
+            ConformanceCase::IntegerProgram => f.write_str("sums"),
         }
     }
 }
 
-pub fn each_case(check: impl Fn(&Case)) {
-    each_spec(|_| true, |spec| check(&Case::Of(spec.clone())));
-    check(&Case::Of(statistics()[0].clone()));
-    check(&Case::Sums);
-    let dense = Schema { features: schema().features[..8].to_vec(), ..schema() };
-    let of = |name: &str, params: Value| Case::Of(ProgramSpec { name: name.into(), params, schema: dense.clone() });
-    check(&of("penalties", json!({"algorithm": "logistic_regression", "each": [{"l2": 1e-4}, {"l2": 0.1}, {"l1": 0.01}]})));
+pub fn each_case(check: impl Fn(&ConformanceCase)) {
+    each_spec(|_| true, |spec| check(&ConformanceCase::Registered(spec.clone())));
+    check(&ConformanceCase::Registered(statistics()[0].clone()));
+    check(&ConformanceCase::IntegerProgram);
+    let dense = EncodedSchema { features: schema().features[..8].to_vec(), ..schema() };
+    let dense_case =
+        |name: &str, params: Value| ConformanceCase::Registered(ProgramSpec { name: name.into(), params, schema: dense.clone() });
+    check(&dense_case(
+        "penalties",
+        json!({"algorithm": "logistic_regression", "each": [{"l2": 1e-4}, {"l2": 0.1}, {"l1": 0.01}]}),
+    ));
     let model = serde_json::from_value(json!({"linear": {"task": "binary", "intercept": 0.1, "coefficients": [1.0, -0.5]}}));
-    let asked = Assessment::of(Task::Binary, vec![model.unwrap(); 2], 2, Segment::Test, vec!["ks".into(), "brier".into()]);
-    check(&of("assess", json!(Assessment { lots: Some(7), replicates: 3, ..asked })));
+    let assessment = AssessmentSpec::new(
+        PredictionTask::Binary,
+        vec![model.unwrap(); 2],
+        2,
+        DataSplit::Test,
+        vec!["ks".into(), "brier".into()],
+    );
+    check(&dense_case("assess", json!(AssessmentSpec { lots: Some(7), replicates: 3, ..assessment })));
 }
 
-pub fn each_spec(filter: impl Fn(&Entry) -> bool, check: impl Fn(&ProgramSpec)) {
-    each_of(|entry| if filter(entry) { variants(entry) } else { Vec::new() }, check);
+pub fn each_spec(filter: impl Fn(&RegistryEntry) -> bool, check: impl Fn(&ProgramSpec)) {
+    each_variant(|entry| if filter(entry) { variants(entry) } else { Vec::new() }, check);
 }
 
 /// Runs `check` on every learner with each of its parameter sets, and reports all failures together.
-pub fn each_of(variants: impl Fn(&Entry) -> Vec<Value>, check: impl Fn(&ProgramSpec)) {
+pub fn each_variant(variants: impl Fn(&RegistryEntry) -> Vec<Value>, check: impl Fn(&ProgramSpec)) {
     let mut failed = Vec::new();
     for entry in learners() {
         for params in variants(entry) {
             let spec = ProgramSpec { name: entry.name.into(), schema: schema_of(entry, &params), params };
             if catch_unwind(AssertUnwindSafe(|| check(&spec))).is_err() {
-                failed.push(Case::Of(spec).to_string());
+                failed.push(ConformanceCase::Registered(spec).to_string());
             }
         }
     }
@@ -186,7 +196,7 @@ pub fn each_of(variants: impl Fn(&Entry) -> Vec<Value>, check: impl Fn(&ProgramS
 }
 
 /// Returns true for learners whose models have one coefficient per encoded column.
-pub fn is_linear(entry: &Entry) -> bool {
+pub fn is_linear(entry: &RegistryEntry) -> bool {
     ["linear_regression", "logistic_regression"].contains(&entry.name)
 }
 
@@ -199,10 +209,10 @@ fn number(i: usize, column: u64) -> f64 {
     (x >> 11) as f64 / 4_503_599_627_370_496.0 - 1.0
 }
 
-pub fn schema() -> Schema {
-    let numeric = |name: &str, shift, scale| Feature { name: name.into(), kind: FeatureKind::Numeric { shift, scale } };
+pub fn schema() -> EncodedSchema {
+    let numeric = |name: &str, shift, scale| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift, scale } };
     let names = ["food", "fuel", "rent", "never"].map(str::to_owned).to_vec();
-    Schema {
+    EncodedSchema {
         features: vec![
             numeric("a", 0.0, 1.0),
             numeric("b", 0.5, 2.0),
@@ -210,24 +220,24 @@ pub fn schema() -> Schema {
             numeric("d", 0.0, 1.0),
             numeric("e", -1.0, 0.1),
             numeric("constant", 0.0, 1.0),
-            Feature { name: "kind".into(), kind: FeatureKind::Slots { names } },
+            EncodedFeature { name: "kind".into(), kind: FeatureKind::Slots { names } },
             numeric("wide", 1e6, 1e-3),
-            Feature { name: "hashed".into(), kind: FeatureKind::Sparse { width: 8 } },
+            EncodedFeature { name: "hashed".into(), kind: FeatureKind::Sparse { width: 8 } },
         ],
         classes: vec!["no".into(), "yes".into()],
     }
 }
 
 /// Returns the task of a learner with the given parameters.
-pub fn task_of(name: &str, params: &Value) -> Option<Task> {
+pub fn task_of(name: &str, params: &Value) -> Option<PredictionTask> {
     sheaf_learn::registry::task(name, &serde_json::from_value(params.clone()).unwrap())
 }
 
 /// Returns the schema for a learner, with the classes of its task. Only linear learners get the sparse feature, because
 /// trees cannot mix sparse and dense features.
-fn schema_of(entry: &Entry, params: &Value) -> Schema {
+fn schema_of(entry: &RegistryEntry, params: &Value) -> EncodedSchema {
     let mut schema = schema();
-    if task_of(entry.name, params) == Some(Task::Multiclass) {
+    if task_of(entry.name, params) == Some(PredictionTask::Multiclass) {
         schema.classes.insert(1, "maybe".into());
     }
     if !is_linear(entry) {
@@ -239,18 +249,18 @@ fn schema_of(entry: &Entry, params: &Value) -> Schema {
 /// Returns the dataset with the leading columns that the spec's schema has. For multiclass tasks, the middle class
 /// consists of the negative rows with a large `a`.
 pub fn shards_of(spec: &ProgramSpec, size: usize) -> Vec<EncodedShard> {
-    suited(spec, shards(size))
+    adapt_to_spec(spec, shards(size))
 }
 
 /// Returns the given rows of the dataset, in that order, as one shard of training rows adapted to the spec.
 pub fn training_rows(spec: &ProgramSpec, rows: impl Iterator<Item = usize>) -> EncodedShard {
-    suited(spec, vec![shard(0, rows, Some(Segment::Train))]).remove(0)
+    adapt_to_spec(spec, vec![shard(0, rows, Some(DataSplit::Train))]).remove(0)
 }
 
-fn suited(spec: &ProgramSpec, mut shards: Vec<EncodedShard>) -> Vec<EncodedShard> {
+fn adapt_to_spec(spec: &ProgramSpec, mut shards: Vec<EncodedShard>) -> Vec<EncodedShard> {
     for shard in &mut shards {
         shard.columns.truncate(spec.schema.features.len());
-        if task_of(&spec.name, &spec.params) == Some(Task::Multiclass) {
+        if task_of(&spec.name, &spec.params) == Some(PredictionTask::Multiclass) {
             let class = |(i, y): (usize, &f64)| match shard.columns[0].number(i) {
                 Some(a) if *y == 0.0 && a > 0.2 => 1.0,
                 _ => 2.0 * y,
@@ -263,14 +273,14 @@ fn suited(spec: &ProgramSpec, mut shards: Vec<EncodedShard>) -> Vec<EncodedShard
 }
 
 /// Builds one shard from the given rows. About a fifth are held out, unless `only` puts all rows in one data split.
-fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -> EncodedShard {
+fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<DataSplit>) -> EncodedShard {
     let segment = |i: usize| only.map_or_else(|| usize::from(number(i, 50) > 0.6) * (1 + i % 2), |segment| segment as usize);
     let mut order: Vec<usize> = rows.collect();
     order.sort_by_key(|&i| segment(i));
     let n = order.len();
     let ends = [1, 2].map(|s| order.iter().filter(|&&i| segment(i) < s).count());
-    let f32s = |column: u64| Column::F32(order.iter().map(|&i| number(i, column) as f32 * 2.0).collect());
-    let f64s = |column: u64, centre: f64| Column::F64(order.iter().map(|&i| centre + number(i, column)).collect());
+    let f32s = |column: u64| EncodedColumn::F32(order.iter().map(|&i| number(i, column) as f32 * 2.0).collect());
+    let f64s = |column: u64, center: f64| EncodedColumn::F64(order.iter().map(|&i| center + number(i, column)).collect());
     let (mut offsets, mut entries) = (vec![0], Vec::new());
     for &i in &order {
         if i % 7 != 0 {
@@ -291,10 +301,10 @@ fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -
             f32s(2),
             f32s(3),
             f64s(4, 0.0),
-            Column::F64(vec![0.1; n].into()),
-            Column::Code(order.iter().map(code).collect()),
+            EncodedColumn::F64(vec![0.1; n].into()),
+            EncodedColumn::Code(order.iter().map(code).collect()),
             f64s(7, 1e6),
-            Column::Sparse { offsets: offsets.into(), entries: entries.into() },
+            EncodedColumn::Sparse { offsets: offsets.into(), entries: entries.into() },
         ],
         target: Some(order.iter().map(|&i| if score(i) > 0.0 { 1.0 } else { 0.0 }).collect()),
         weight: Some(order.iter().map(|&i| 1.0 + (i % 3) as f64 * 0.37).collect()),
@@ -310,8 +320,8 @@ pub fn shards(size: usize) -> Vec<EncodedShard> {
     let mut out: Vec<EncodedShard> = Vec::new();
     for (i, at) in (0..ROWS).step_by(size).enumerate() {
         let only = match i % 10 {
-            3 if size < 1_000 => Some(Segment::Test),
-            7 if size < 1_000 => Some(Segment::Validation),
+            3 if size < 1_000 => Some(DataSplit::Test),
+            7 if size < 1_000 => Some(DataSplit::Validation),
             _ => None,
         };
         out.push(shard(out.len() as u32, at..ROWS.min(at + size), only));

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithm::LearnError;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ProgramSpec, run};
-use sheaf_learn::registry::Entry;
-use sheaf_learn::shard::{Column, EncodedShard};
+use sheaf_learn::registry::RegistryEntry;
+use sheaf_learn::shard::{EncodedColumn, EncodedShard};
 
-use super::cases::{each_of, each_spec, shards_of, training_rows};
+use super::cases::{each_spec, each_variant, shards_of, training_rows};
 
 fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError> {
     let mut result = run(spec.build().unwrap().as_ref(), shards)?;
@@ -22,21 +22,21 @@ fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError>
 /// Returns the predictions for rows with every category, including an unseen and a missing one, and asserts that they
 /// are finite.
 fn predictions(spec: &ProgramSpec, model: &Model) -> Vec<f64> {
-    let mut rows = coarse(training_rows(spec, 0..200));
-    rows.columns[6] = Column::Code([0, 1, 2, 3, u32::MAX].into_iter().cycle().take(rows.rows).collect());
+    let mut rows = round_values(training_rows(spec, 0..200));
+    rows.columns[6] = EncodedColumn::Code([0, 1, 2, 3, u32::MAX].into_iter().cycle().take(rows.rows).collect());
     let found = model.predict(&spec.schema, &rows, 0..rows.rows);
-    assert_eq!(found.len(), rows.rows * model.outputs(&spec.schema));
+    assert_eq!(found.len(), rows.rows * model.output_count(&spec.schema));
     assert!(found.iter().all(|x| x.is_finite()), "{found:?}");
     found
 }
 
 /// Rounds the values so that each gets its own histogram bin. With more distinct values, the bin edges would depend on
 /// the number of rows, as in LightGBM.
-fn coarse(mut shard: EncodedShard) -> EncodedShard {
+fn round_values(mut shard: EncodedShard) -> EncodedShard {
     for column in &mut shard.columns {
         match column {
-            Column::F32(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
-            Column::F64(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
+            EncodedColumn::F32(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
+            EncodedColumn::F64(values) => values.iter_mut().for_each(|x| *x = (*x * 2.0).floor() / 2.0),
             _ => {}
         }
     }
@@ -45,7 +45,7 @@ fn coarse(mut shard: EncodedShard) -> EncodedShard {
 
 /// Returns parameter sets with which no random sampling depends on the rows. `l2` is explicit, because its default for
 /// sparse columns depends on the number of rows.
-fn undrawn(entry: &Entry) -> Vec<Value> {
+fn variants_without_sampling(entry: &RegistryEntry) -> Vec<Value> {
     let of_tasks = |params: fn(&str) -> Value| ["regression", "binary", "multiclass"].map(params).to_vec();
     match entry.name {
         "linear_regression" => vec![json!({"l2": 0.01}), json!({"l1": 0.01, "l2": 0.01, "solver": "lbfgs"})],
@@ -63,19 +63,20 @@ fn undrawn(entry: &Entry) -> Vec<Value> {
 }
 
 #[test]
-fn a_weight_of_two_is_the_row_twice() {
+fn a_weight_of_two_equals_a_duplicated_row() {
     const ROWS: usize = 2_000;
-    each_of(undrawn, |spec| {
+    each_variant(variants_without_sampling, |spec| {
         let once = training_rows(spec, 0..ROWS);
         // The weights correlate with the target, so a learner that ignores them gives very different predictions.
         let target = once.target.clone().unwrap();
         let count = |row: usize| 1 + usize::from(target[row] > 0.0 && row % 4 < 3);
         let twice = training_rows(spec, (0..ROWS).flat_map(|row| repeat_n(row, count(row))));
-        let learnt = |shard: EncodedShard| predictions(spec, &fit(spec, &[coarse(shard)]).unwrap());
-        let want = learnt(EncodedShard { weight: None, ..twice });
-        let off = |shard: EncodedShard| learnt(shard).iter().zip(&want).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
-        let plain = off(EncodedShard { weight: None, ..once.clone() });
-        let weighted = off(EncodedShard { weight: Some((0..ROWS).map(|row| count(row) as f64).collect()), ..once });
+        let fit_and_predict = |shard: EncodedShard| predictions(spec, &fit(spec, &[round_values(shard)]).unwrap());
+        let want = fit_and_predict(EncodedShard { weight: None, ..twice });
+        let max_error =
+            |shard: EncodedShard| fit_and_predict(shard).iter().zip(&want).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
+        let plain = max_error(EncodedShard { weight: None, ..once.clone() });
+        let weighted = max_error(EncodedShard { weight: Some((0..ROWS).map(|row| count(row) as f64).collect()), ..once });
         // Trees round gradients to 16 bits.
         assert!(weighted < 1e-3 && plain > 1e-2, "off by {weighted} with weights, by {plain} without");
     });
@@ -94,7 +95,7 @@ fn a_constant_column_and_an_unseen_category_do_no_harm() {
 }
 
 /// Asserts that training gives either a model with finite predictions or a data or parameter error.
-fn assert_answered(spec: &ProgramSpec, shard: EncodedShard) {
+fn assert_fits_or_rejects(spec: &ProgramSpec, shard: EncodedShard) {
     match fit(spec, &[shard]) {
         Ok(model) => drop(predictions(spec, &model)),
         Err(error) => assert!(matches!(error, LearnError::Data(_) | LearnError::Param { .. }), "{error}"),
@@ -102,17 +103,17 @@ fn assert_answered(spec: &ProgramSpec, shard: EncodedShard) {
 }
 
 #[test]
-fn one_row_is_answered() {
-    each_spec(|_| true, |spec| (0..4).for_each(|row| assert_answered(spec, training_rows(spec, row..row + 1))));
+fn a_single_row_gives_a_model_or_a_clear_error() {
+    each_spec(|_| true, |spec| (0..4).for_each(|row| assert_fits_or_rejects(spec, training_rows(spec, row..row + 1))));
 }
 
 #[test]
-fn columns_that_are_all_constant_are_answered() {
+fn all_constant_columns_give_a_model_or_a_clear_error() {
     each_spec(
         |_| true,
         |spec| {
             let columns = training_rows(spec, repeat_n(1, 100)).columns;
-            assert_answered(spec, EncodedShard { columns, ..training_rows(spec, 0..100) });
+            assert_fits_or_rejects(spec, EncodedShard { columns, ..training_rows(spec, 0..100) });
         },
     );
 }

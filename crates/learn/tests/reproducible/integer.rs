@@ -7,12 +7,12 @@ pub const SCALE: u32 = 1075;
 
 /// A sign and 32-bit digits, least significant first, without leading zeros.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Integer {
+pub struct BigInteger {
     negative: bool,
     digits: Vec<u32>,
 }
 
-impl Integer {
+impl BigInteger {
     fn new(negative: bool, mut digits: Vec<u32>) -> Self {
         while digits.last() == Some(&0) {
             digits.pop();
@@ -20,7 +20,7 @@ impl Integer {
         Self { negative: negative && !digits.is_empty(), digits }
     }
 
-    pub fn count(n: u64) -> Self {
+    pub fn from_u64(n: u64) -> Self {
         Self::new(false, vec![n as u32, (n >> 32) as u32])
     }
 
@@ -30,7 +30,7 @@ impl Integer {
         let biased = (bits >> 52 & 0x7ff) as u32;
         let fraction = bits & ((1 << 52) - 1);
         let significand = if biased == 0 { fraction } else { fraction | 1 << 52 };
-        let magnitude = Self::count(significand).shifted(biased.max(1));
+        let magnitude = Self::from_u64(significand).shifted(biased.max(1));
         Self { negative: bits >> 63 == 1 && !magnitude.digits.is_empty(), ..magnitude }
     }
 
@@ -46,11 +46,11 @@ impl Integer {
         Self::new(!self.negative, self.digits.clone())
     }
 
-    pub fn shifted(&self, places: u32) -> Self {
-        let mut digits = vec![0; places as usize / 32];
+    pub fn shifted(&self, bits: u32) -> Self {
+        let mut digits = vec![0; bits as usize / 32];
         let mut carry = 0u64;
         for digit in &self.digits {
-            let shifted = u64::from(*digit) << (places % 32) | carry;
+            let shifted = u64::from(*digit) << (bits % 32) | carry;
             digits.push(shifted as u32);
             carry = shifted >> 32;
         }
@@ -104,7 +104,7 @@ impl Integer {
         (self.digits.len(), self.digits.iter().rev().copied().collect())
     }
 
-    fn compared(&self, other: &Self) -> Ordering {
+    fn compare(&self, other: &Self) -> Ordering {
         let difference = self.minus(other);
         match (difference.is_zero(), difference.negative) {
             (true, _) => Ordering::Equal,
@@ -116,7 +116,7 @@ impl Integer {
 
 /// Returns true if `x` is the `f64` nearest to numerator / (denominator · 2^`exponent`), with ties to even. The
 /// denominator must be positive.
-pub fn is_nearest(x: f64, numerator: &Integer, denominator: &Integer, places: u32) -> bool {
+pub fn is_nearest(x: f64, numerator: &BigInteger, denominator: &BigInteger, exponent: u32) -> bool {
     if x.is_nan() {
         return false;
     }
@@ -124,11 +124,11 @@ pub fn is_nearest(x: f64, numerator: &Integer, denominator: &Integer, places: u3
     let value = numerator.shifted(SCALE + 1);
     let side = |neighbour: f64| {
         let neighbour = if neighbour.is_infinite() && x.is_infinite() { -neighbour } else { neighbour };
-        Integer::scaled(x).plus(&Integer::scaled(neighbour)).times(denominator).shifted(places)
+        BigInteger::scaled(x).plus(&BigInteger::scaled(neighbour)).times(denominator).shifted(exponent)
     };
-    let tie = x.to_bits() & 1 == 0;
-    let inside = |order: Ordering, wanted: Ordering| order == wanted || tie && order == Ordering::Equal;
-    let below = x == f64::NEG_INFINITY || inside(value.compared(&side(x.next_down())), Ordering::Greater);
-    let above = x == f64::INFINITY || inside(value.compared(&side(x.next_up())), Ordering::Less);
+    let is_even = x.to_bits() & 1 == 0;
+    let inside = |order: Ordering, wanted: Ordering| order == wanted || is_even && order == Ordering::Equal;
+    let below = x == f64::NEG_INFINITY || inside(value.compare(&side(x.next_down())), Ordering::Greater);
+    let above = x == f64::INFINITY || inside(value.compare(&side(x.next_up())), Ordering::Less);
     below && above
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::decision::calibration::Calibration;
-use sheaf_learn::explain::dependence::Dependence;
-use sheaf_learn::metrics::intervals::Difference;
-use sheaf_learn::shard::Segment;
+use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::explain::dependence::PartialDependence;
+use sheaf_learn::metrics::intervals;
+use sheaf_learn::shard::DataSplit;
 
 use super::PerSplit;
 use super::declare::result_structs;
@@ -99,14 +99,14 @@ result_structs! {
         /// The recall at the threshold on those rows.
         pub recall: Option<f64>,
         /// The fitted calibration.
-        pub calibration: Option<Calibration>,
+        pub calibration: Option<ProbabilityCalibration>,
     }
 
     /// Permutation importance and partial dependence on one data split.
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
     pub struct ModelExplanation {
         /// The data split.
-        pub segment: Segment,
+        pub segment: DataSplit,
         /// The metric by which importance is measured.
         pub metric: String,
         /// The importance of each feature, in descending order.
@@ -114,7 +114,7 @@ result_structs! {
         /// The classes of a multiclass model, in the order of the partial dependence curves.
         pub classes: Option<Vec<String>>,
         /// The partial dependence of the requested or most important features.
-        pub dependence: Vec<Dependence>,
+        pub dependence: Vec<PartialDependence>,
     }
 
     /// How much worse the metric becomes when one feature is shuffled.
@@ -129,8 +129,8 @@ result_structs! {
     }
 }
 
-impl From<&Difference> for MetricDifference {
-    fn from(Difference { difference, interval, p_value, test }: &Difference) -> Self {
+impl From<&intervals::MetricDifference> for MetricDifference {
+    fn from(intervals::MetricDifference { difference, interval, p_value, test }: &intervals::MetricDifference) -> Self {
         Self { difference: Some(*difference), interval: interval.map(Some), p_value: Some(*p_value), test: test.clone() }
     }
 }

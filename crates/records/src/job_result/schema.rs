@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
-use sheaf_job::{Param, Severity};
-use sheaf_learn::decision::calibration::Calibration;
-use sheaf_learn::explain::dependence::Dependence;
-use sheaf_learn::metrics::{ClassMetrics, Confusion, Curve};
-use sheaf_learn::model::Task;
-use sheaf_learn::search::Method;
-use sheaf_learn::shard::Segment;
+use sheaf_job::{CheckSeverity, JobParam};
+use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::explain::dependence::PartialDependence;
+use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
+use sheaf_learn::model::PredictionTask;
+use sheaf_learn::search::SearchMethod;
+use sheaf_learn::shard::DataSplit;
 use sheaf_learn::statistics::examples::ExamplesOutput;
 use sheaf_learn::statistics::vocabulary::VocabularyValue;
 use sheaf_learn::target_transform::TargetTransform;
 
 use super::{JobResult, NullableField, RankingCriterion, ResultState, TrialState};
-use crate::observation::{Observation, Verdict};
+use crate::observation::{MonitoringObservation, ThresholdCheck};
 
 /// The schemas under `$defs`, by name.
 pub(super) type SchemaDefinitions = Map<String, Value>;
@@ -171,14 +171,14 @@ impl<T: JsonSchema> JsonSchema for BTreeMap<String, T> {
     }
 }
 
-impl JsonSchema for Param {
+impl JsonSchema for JobParam {
     fn describe(_: &mut SchemaDefinitions) -> Value {
-        let _exhaustive = |(Param::Bool(_)
-                           | Param::Int(_)
-                           | Param::Float(_)
-                           | Param::Date(_)
-                           | Param::Timestamp(_)
-                           | Param::Text(_)): Param| ();
+        let _exhaustive = |(JobParam::Bool(_)
+                           | JobParam::Int(_)
+                           | JobParam::Float(_)
+                           | JobParam::Date(_)
+                           | JobParam::Timestamp(_)
+                           | JobParam::Text(_)): JobParam| ();
         let kinds = [
             ("bool", "boolean"),
             ("int", "integer"),
@@ -192,9 +192,10 @@ impl JsonSchema for Param {
     }
 }
 
-impl JsonSchema for Calibration {
+impl JsonSchema for ProbabilityCalibration {
     fn describe(definitions: &mut SchemaDefinitions) -> Value {
-        let _exhaustive = |(Calibration::Isotonic(_) | Calibration::Platt { .. }): Calibration| ();
+        let _exhaustive =
+            |(ProbabilityCalibration::Isotonic(_) | ProbabilityCalibration::Platt { .. }): ProbabilityCalibration| ();
         let isotonic = Vec::<(f64, f64)>::describe(definitions);
         let number = f64::describe(definitions);
         let platt =
@@ -203,13 +204,13 @@ impl JsonSchema for Calibration {
     }
 }
 
-describe_enum!(Method: Grid, Random, Tpe, Halving);
+describe_enum!(SearchMethod: Grid, Random, Tpe, Halving);
 describe_enum!(RankingCriterion: Gain, Coefficient);
 describe_enum!(ResultState: Succeeded, Failed);
-describe_enum!(Segment: Train, Validation, Test);
-describe_enum!(Severity: Fail, Warn);
+describe_enum!(DataSplit: Train, Validation, Test);
+describe_enum!(CheckSeverity: Fail, Warn);
 describe_enum!(TargetTransform: Log, Log1p, Sqrt);
-describe_enum!(Task: Regression, Binary, Multiclass, Ranking, Anomaly, Cluster);
+describe_enum!(PredictionTask: Regression, Binary, Multiclass, Ranking, Anomaly, Cluster);
 describe_enum!(TrialState: Done, Stopped, Failed);
 
 describe_struct!(CheckOutcome as "CheckResult", "The outcome of one data check.", optional ["examples"], {
@@ -235,23 +236,23 @@ describe_struct!(ClassMetrics as "ClassMetrics", "The metrics of one class.", op
     support: "The total weight of the class's rows.",
 });
 
-describe_struct!(Confusion as "ConfusionMatrix", "A confusion matrix.", optional [], {
+describe_struct!(ConfusionMatrix as "ConfusionMatrix", "A confusion matrix.", optional [], {
     classes: "The class names, in the order of the rows and columns.",
     counts: "The total row weights, with a row for each true class and a column for each predicted class.",
 });
 
-describe_struct!(Curve as "EvaluationCurve", "The points from which evaluation charts are drawn.", optional ["scores", "rows"], {
+describe_struct!(EvaluationCurve as "EvaluationCurve", "The points from which evaluation charts are drawn.", optional ["scores", "rows"], {
     scores: "For a binary classifier: the score, positive weight and negative weight of each bin, highest score first.",
     rows: "For a regression: the predicted and actual values of sampled rows.",
 });
 
-describe_struct!(Dependence as "PartialDependence", "The partial dependence of the predictions on one feature.", optional [], {
+describe_struct!(PartialDependence as "PartialDependence", "The partial dependence of the predictions on one feature.", optional [], {
     feature: "The feature's name.",
     values: "The numbers or categories that the feature was set to.",
     means: "For each model output, the mean prediction at each value.",
 });
 
-describe_struct!(Observation as "MonitoringObservation", "Drift and quality metrics of a batch of scored rows.", optional [], {
+describe_struct!(MonitoringObservation as "MonitoringObservation", "Drift and quality metrics of a batch of scored rows.", optional [], {
     id: "The observation's unique id, which is the job's id if there is a job.",
     model: "The model, as `NAME@VERSION`.",
     at: "The time of the observation, in RFC 3339 format.",
@@ -265,7 +266,7 @@ describe_struct!(Observation as "MonitoringObservation", "Drift and quality metr
     cleared: "The violations that ended with this observation.",
 });
 
-describe_struct!(Verdict as "MonitoringLimitResult", "The outcome of one monitoring limit.", optional [], {
+describe_struct!(ThresholdCheck as "MonitoringLimitResult", "The outcome of one monitoring limit.", optional [], {
     name: "The subject and metric, such as `amount.psi`.",
     value: "The metric's value. It is null if the column has no values.",
     min: "The smallest allowed value.",

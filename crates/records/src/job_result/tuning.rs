@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::search::Method;
+use sheaf_learn::search::SearchMethod;
 
 use super::declare::result_structs;
 
@@ -52,7 +52,7 @@ result_structs! {
     #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
     pub struct TuningSummary {
         /// The search method.
-        pub search: Method,
+        pub search: SearchMethod,
         /// The metric that was optimized.
         pub metric: String,
         /// Whether higher values of the metric are better.

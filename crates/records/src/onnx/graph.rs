@@ -1,25 +1,25 @@
 //! A builder for ONNX graphs. Nodes are appended in topological order, and values are referenced by name.
 
 use super::proto::{
-    AttributeProto, DimensionProto, GraphProto, NodeProto, ShapeProto, Size, TensorProto, TensorTypeProto, TypeProto,
+    AttributeProto, DimensionProto, DimensionSize, GraphProto, NodeProto, ShapeProto, TensorProto, TensorTypeProto, TypeProto,
     ValueInfoProto, attribute, element,
 };
 
 /// The name of the batch dimension.
-const ROWS: &str = "rows";
+const BATCH_DIMENSION: &str = "rows";
 /// The domain of the classical machine learning operators.
-pub const ML: &str = "ai.onnx.ml";
+pub const ML_DOMAIN: &str = "ai.onnx.ml";
 
 /// The name of a value in the graph.
-pub type Name = String;
+pub type TensorName = String;
 
 /// An ONNX graph under construction.
 #[derive(Debug, Default)]
-pub struct Graph {
+pub struct OnnxGraphBuilder {
     proto: GraphProto,
 }
 
-impl Graph {
+impl OnnxGraphBuilder {
     /// Returns the finished graph as a protobuf message.
     pub fn finish(mut self, name: &str) -> GraphProto {
         self.proto.name = name.to_owned();
@@ -27,27 +27,27 @@ impl Graph {
     }
 
     /// Declares an input with `columns` values per row.
-    pub fn input(&mut self, name: &str, elements: i32, columns: usize, doc: &str) -> Name {
-        self.proto.input.push(value(name, elements, Some(columns), doc));
+    pub fn input(&mut self, name: &str, element_type: i32, columns: usize, doc: &str) -> TensorName {
+        self.proto.input.push(value_info(name, element_type, Some(columns), doc));
         name.to_owned()
     }
 
     /// Declares the value `name` as an output. If `columns` is `None`, it is one-dimensional, with one value per row.
-    pub fn output(&mut self, name: &str, elements: i32, columns: Option<usize>, doc: &str) {
-        self.proto.output.push(value(name, elements, columns, doc));
+    pub fn output(&mut self, name: &str, element_type: i32, columns: Option<usize>, doc: &str) {
+        self.proto.output.push(value_info(name, element_type, columns, doc));
     }
 
     /// Adds a node with a single output called `name`.
-    pub fn node(&mut self, op: &str, inputs: &[&Name], attributes: Vec<AttributeProto>, name: &str) -> Name {
+    pub fn node(&mut self, op: &str, inputs: &[&TensorName], attributes: Vec<AttributeProto>, name: &str) -> TensorName {
         self.push(op, "", inputs, attributes, name)
     }
 
     /// Adds a node from the `ai.onnx.ml` domain.
-    pub fn ml_node(&mut self, op: &str, inputs: &[&Name], attributes: Vec<AttributeProto>, name: &str) -> Name {
-        self.push(op, ML, inputs, attributes, name)
+    pub fn ml_node(&mut self, op: &str, inputs: &[&TensorName], attributes: Vec<AttributeProto>, name: &str) -> TensorName {
+        self.push(op, ML_DOMAIN, inputs, attributes, name)
     }
 
-    fn push(&mut self, op: &str, domain: &str, inputs: &[&Name], attribute: Vec<AttributeProto>, name: &str) -> Name {
+    fn push(&mut self, op: &str, domain: &str, inputs: &[&TensorName], attribute: Vec<AttributeProto>, name: &str) -> TensorName {
         self.proto.node.push(NodeProto {
             input: inputs.iter().map(|input| (*input).clone()).collect(),
             output: vec![name.to_owned()],
@@ -59,15 +59,15 @@ impl Graph {
         name.to_owned()
     }
 
-    fn constant(&mut self, name: &str, tensor: TensorProto) -> Name {
+    fn constant(&mut self, name: &str, tensor: TensorProto) -> TensorName {
         self.proto.initializer.push(TensorProto { name: name.to_owned(), ..tensor });
         name.to_owned()
     }
 
     /// Adds a constant tensor of f32 or f64 values.
-    pub fn numbers(&mut self, name: &str, elements: i32, dims: &[usize], values: &[f64]) -> Name {
-        let mut tensor = TensorProto { dims: dims_of(dims), data_type: elements, ..TensorProto::default() };
-        match elements {
+    pub fn numbers(&mut self, name: &str, element_type: i32, dims: &[usize], values: &[f64]) -> TensorName {
+        let mut tensor = TensorProto { dims: dims_of(dims), data_type: element_type, ..TensorProto::default() };
+        match element_type {
             element::DOUBLE => tensor.double_data = values.to_vec(),
             _ => tensor.float_data = values.iter().map(|&x| x as f32).collect(),
         }
@@ -75,13 +75,13 @@ impl Graph {
     }
 
     /// Adds a constant tensor of integers.
-    pub fn integers(&mut self, name: &str, dims: &[usize], values: Vec<i64>) -> Name {
+    pub fn integers(&mut self, name: &str, dims: &[usize], values: Vec<i64>) -> TensorName {
         let tensor = TensorProto { dims: dims_of(dims), data_type: element::INT64, int64_data: values, ..TensorProto::default() };
         self.constant(name, tensor)
     }
 
     /// Adds a constant tensor of strings.
-    pub fn texts(&mut self, name: &str, values: &[String]) -> Name {
+    pub fn strings(&mut self, name: &str, values: &[String]) -> TensorName {
         let string_data = values.iter().map(|text| text.clone().into_bytes()).collect();
         let tensor =
             TensorProto { dims: dims_of(&[values.len()]), data_type: element::STRING, string_data, ..TensorProto::default() };
@@ -91,11 +91,11 @@ impl Graph {
     /// Adds the nodes that convert a categorical column of `features` to an index from 0 to `slots`.
     ///
     /// Missing values and invalid codes map to the index `slots`.
-    pub fn code(&mut self, features: &Name, elements: i32, column: usize, slots: usize) -> Name {
+    pub fn category_index(&mut self, features: &TensorName, element_type: i32, column: usize, slots: usize) -> TensorName {
         let at = self.integers(&format!("column_{column}"), &[1], vec![column as i64]);
         let raw = self.node("Gather", &[features, &at], vec![int("axis", 1)], &format!("raw_{column}"));
-        let zero = self.numbers(&format!("zero_{column}"), elements, &[1], &[0.0]);
-        let end = self.numbers(&format!("end_{column}"), elements, &[1], &[slots as f64]);
+        let zero = self.numbers(&format!("zero_{column}"), element_type, &[1], &[0.0]);
+        let end = self.numbers(&format!("end_{column}"), element_type, &[1], &[slots as f64]);
         let from = self.node("GreaterOrEqual", &[&raw, &zero], Vec::new(), &format!("from_{column}"));
         let below = self.node("Less", &[&raw, &end], Vec::new(), &format!("below_{column}"));
         let known = self.node("And", &[&from, &below], Vec::new(), &format!("known_{column}"));
@@ -108,11 +108,11 @@ fn dims_of(dims: &[usize]) -> Vec<i64> {
     dims.iter().map(|&d| d as i64).collect()
 }
 
-fn value(name: &str, elements: i32, columns: Option<usize>, doc: &str) -> ValueInfoProto {
-    let rows = DimensionProto { size: Some(Size::Name(ROWS.to_owned())) };
-    let columns = columns.map(|c| DimensionProto { size: Some(Size::Value(c as i64)) });
+fn value_info(name: &str, element_type: i32, columns: Option<usize>, doc: &str) -> ValueInfoProto {
+    let rows = DimensionProto { size: Some(DimensionSize::Name(BATCH_DIMENSION.to_owned())) };
+    let columns = columns.map(|c| DimensionProto { size: Some(DimensionSize::Value(c as i64)) });
     let shape = ShapeProto { dim: std::iter::once(rows).chain(columns).collect() };
-    let tensor = TensorTypeProto { elem_type: elements, shape: Some(shape) };
+    let tensor = TensorTypeProto { elem_type: element_type, shape: Some(shape) };
     ValueInfoProto { name: name.to_owned(), r#type: Some(TypeProto { tensor_type: Some(tensor) }), doc_string: doc.to_owned() }
 }
 

@@ -2,40 +2,51 @@
 //!
 //! The linear operators of `ai.onnx.ml` support only f32, so the models are written as f64 products and sums.
 
-use sheaf_learn::model::{LinearModel, SoftmaxModel, Task, affine};
-use sheaf_learn::shard::{FeatureKind, Schema};
-use sheaf_learn::trees::objective::Link;
+use sheaf_learn::model::{LinearModel, PredictionTask, SoftmaxModel, feature_shifts_and_scales};
+use sheaf_learn::shard::{EncodedSchema, FeatureKind};
+use sheaf_learn::trees::objective::LinkFunction;
 
-use super::graph::{Graph, Name, int};
+use super::graph::{OnnxGraphBuilder, TensorName, int};
 use super::proto::element::DOUBLE;
-use super::{ExportError, Form, Meaning};
+use super::{ExportError, OnnxExport, ScoreKind};
 
-impl Form for LinearModel {
-    fn elements(&self) -> i32 {
+impl OnnxExport for LinearModel {
+    fn score_type(&self) -> i32 {
         DOUBLE
     }
 
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
         margins(graph, &[(self.intercept, &self.coefficients)], schema, features)
     }
 
-    fn meaning(&self) -> Meaning {
-        Meaning::Linked(if self.task == Task::Binary { Link::Logistic } else { Link::Identity })
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::Linked(if self.task == PredictionTask::Binary { LinkFunction::Logistic } else { LinkFunction::Identity })
     }
 }
 
-impl Form for SoftmaxModel {
-    fn elements(&self) -> i32 {
+impl OnnxExport for SoftmaxModel {
+    fn score_type(&self) -> i32 {
         DOUBLE
     }
 
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-        let functions = self.intercepts.iter().zip(&self.coefficients).map(|(intercept, own)| (*intercept, &own[..]));
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
+        let functions =
+            self.intercepts.iter().zip(&self.coefficients).map(|(intercept, coefficients)| (*intercept, &coefficients[..]));
         margins(graph, &functions.collect::<Vec<_>>(), schema, features)
     }
 
-    fn meaning(&self) -> Meaning {
-        Meaning::Linked(Link::Softmax)
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::Linked(LinkFunction::Softmax)
     }
 }
 
@@ -43,8 +54,13 @@ impl Form for SoftmaxModel {
 ///
 /// # Errors
 /// Returns an error if a feature is sparse or there are no features.
-fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-    let (shift, scale) = affine(schema);
+fn margins(
+    graph: &mut OnnxGraphBuilder,
+    functions: &[(f64, &[f64])],
+    schema: &EncodedSchema,
+    features: &TensorName,
+) -> Result<TensorName, ExportError> {
+    let (shift, scale) = feature_shifts_and_scales(schema);
     let outputs = functions.len();
     // The weights are laid out by encoded feature index, and then by function.
     let weight: Vec<f64> = scale.iter().enumerate().flat_map(|(j, s)| functions.iter().map(move |(_, c)| c[j] * s)).collect();
@@ -55,17 +71,17 @@ fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, feat
         match &feature.kind {
             FeatureKind::Numeric { .. } => numeric.push((column, slots)),
             FeatureKind::Slots { names } => {
-                let index = graph.code(features, DOUBLE, column, names.len());
-                let mut own = weight[slots * outputs..(slots + width) * outputs].to_vec();
-                own.resize(own.len() + outputs, 0.0);
+                let index = graph.category_index(features, DOUBLE, column, names.len());
+                let mut table = weight[slots * outputs..(slots + width) * outputs].to_vec();
+                table.resize(table.len() + outputs, 0.0);
                 let shape = [width + 1, outputs];
-                let own = graph.numbers(&format!("weights_{column}"), DOUBLE, &shape[..outputs.min(2)], &own);
+                let table = graph.numbers(&format!("weights_{column}"), DOUBLE, &shape[..outputs.min(2)], &table);
                 let name = format!("term_{column}");
                 terms.push(match outputs {
-                    1 => graph.node("Gather", &[&own, &index], vec![int("axis", 0)], &name),
+                    1 => graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &name),
                     _ => {
                         // The indices have shape `[rows, 1]`, so `Gather` adds an axis that has to be removed.
-                        let found = graph.node("Gather", &[&own, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
+                        let found = graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
                         let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
                         graph.node("Squeeze", &[&found, &axis], Vec::new(), &name)
                     }
@@ -75,7 +91,7 @@ fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, feat
         }
         slots += width;
     }
-    terms.extend(product(graph, &numeric, &shift, (&weight, outputs), features));
+    terms.extend(numeric_term(graph, &numeric, &shift, (&weight, outputs), features));
     let mut terms = terms.into_iter();
     let Some(first) = terms.next() else {
         return Err(ExportError::empty());
@@ -89,13 +105,13 @@ fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, feat
 /// Adds the nodes for the sum of `weight * (x - shift)` over the numeric columns.
 ///
 /// `numeric` holds pairs of input column and encoded feature index.
-fn product(
-    graph: &mut Graph,
+fn numeric_term(
+    graph: &mut OnnxGraphBuilder,
     numeric: &[(usize, usize)],
     shift: &[f64],
     (weight, outputs): (&[f64], usize),
-    features: &Name,
-) -> Option<Name> {
+    features: &TensorName,
+) -> Option<TensorName> {
     if numeric.is_empty() {
         return None;
     }

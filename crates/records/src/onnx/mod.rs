@@ -21,22 +21,22 @@ mod trees;
 
 use prost::Message as _;
 use serde_json::{Value, json};
-use sheaf_learn::model::{Model, Task};
-use sheaf_learn::shard::{FeatureKind, Schema};
+use sheaf_learn::model::{Model, PredictionTask};
+use sheaf_learn::shard::{EncodedSchema, FeatureKind};
 use sheaf_learn::target_transform::TargetTransform;
-use sheaf_learn::trees::objective::Link;
+use sheaf_learn::trees::objective::LinkFunction;
 
-use self::graph::{Graph, ML, Name, int};
+use self::graph::{ML_DOMAIN, OnnxGraphBuilder, TensorName, int};
 use self::proto::{ModelProto, OperatorSetIdProto, StringStringEntryProto, element};
-use crate::artifact::Artifact;
-use crate::fault::{Fault, Kind};
+use crate::artifact::ModelArtifact;
+use crate::error::{ExecutionError, ExecutionErrorKind};
 
 /// The IR version of ONNX 1.13.
 const IR_VERSION: i64 = 8;
 /// The opset version of the default domain.
-const OPERATORS: i64 = 17;
+const OPSET_VERSION: i64 = 17;
 /// The opset version of the `ai.onnx.ml` domain.
-const ML_OPERATORS: i64 = 3;
+const ML_OPSET_VERSION: i64 = 3;
 
 /// An error that prevents a model from being exported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +47,8 @@ impl ExportError {
     /// Returns the error for a hashed or sparse feature, which does not fit in a dense input matrix.
     pub fn hashed(column: &str) -> Self {
         Self(format!(
-            "feature `{column}` is hashed or a sparse vector, but exports support only dense inputs; train on dense columns, such as those of one_hot"
+            "feature `{column}` is hashed or a sparse vector, but exports support only dense inputs; train on dense \
+             columns, such as those of one_hot"
         ))
     }
 
@@ -57,40 +58,45 @@ impl ExportError {
     }
 }
 
-impl From<ExportError> for Fault {
+impl From<ExportError> for ExecutionError {
     fn from(error: ExportError) -> Self {
-        Fault::new(Kind::Data, format!("the model {error}"))
+        ExecutionError::new(ExecutionErrorKind::Data, format!("the model {error}"))
     }
 }
 
 /// A kind of model that can be exported to ONNX.
-trait Form {
+trait OnnxExport {
     /// Returns the ONNX element type of the scores.
-    fn elements(&self) -> i32;
+    fn score_type(&self) -> i32;
 
     /// Returns the ONNX element type of the `features` input.
-    fn given(&self) -> i32 {
-        self.elements()
+    fn input_type(&self) -> i32 {
+        self.score_type()
     }
 
     /// Adds the nodes that compute the scores from the features, without the offset.
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError>;
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError>;
 
     /// Returns how the scores are converted to predictions.
-    fn meaning(&self) -> Meaning;
+    fn score_kind(&self) -> ScoreKind;
 }
 
 /// The conversion from scores to predictions.
-enum Meaning {
+enum ScoreKind {
     /// The scores pass through an inverse link function.
-    Linked(Link),
+    Linked(LinkFunction),
     /// The scores are the mean path lengths of an isolation forest.
-    Lengths,
+    PathLengths,
 }
 
 /// Returns the exporter for a model, or `None` if its kind cannot be exported.
-fn form(model: &Model) -> Option<&dyn Form> {
-    match model.bare() {
+fn exporter_for(model: &Model) -> Option<&dyn OnnxExport> {
+    match model.base_model() {
         Model::Linear(model) => Some(model),
         Model::Softmax(model) => Some(model),
         Model::Trees(model) => Some(model),
@@ -104,24 +110,26 @@ fn form(model: &Model) -> Option<&dyn Form> {
 ///
 /// # Errors
 /// Returns an error if the model, or one of its features, cannot be represented in ONNX.
-pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
+pub fn export(artifact: &ModelArtifact) -> Result<Vec<u8>, ExportError> {
     let schema = &artifact.pipeline.schema;
     artifact.model.check(schema).map_err(|e| ExportError(e.to_string()))?;
-    let Some(form) = form(&artifact.model) else {
-        let kind = artifact.model.bare().kind_name().to_lowercase();
+    let Some(form) = exporter_for(&artifact.model) else {
+        let kind = artifact.model.base_model().kind_name().to_lowercase();
         return Err(ExportError(format!("{kind} models are not supported; use `sheaf predict` to score rows with them")));
     };
     if let Some(feature) = schema.features.iter().find(|feature| feature.kind.is_sparse()) {
         return Err(ExportError::hashed(&feature.name));
     }
-    let (mut graph, elements) = (Graph::default(), form.elements());
+    let (mut graph, element_type) = (OnnxGraphBuilder::default(), form.score_type());
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
-    let features = graph.input("features", form.given(), schema.features.len(), doc);
-    let scores = form.write(&mut graph, schema, &features)?;
-    let scores = with_offset(&mut graph, artifact, elements, scores);
-    match form.meaning() {
-        Meaning::Linked(link) => outputs(&mut graph, &artifact.model, link, schema, elements, &scores)?,
-        Meaning::Lengths => anomalies(&mut graph, artifact.model.kind().threshold(), elements, &scores),
+    let features = graph.input("features", form.input_type(), schema.features.len(), doc);
+    let scores = form.add_score_nodes(&mut graph, schema, &features)?;
+    let scores = with_offset(&mut graph, artifact, element_type, scores);
+    match form.score_kind() {
+        ScoreKind::Linked(link) => add_outputs(&mut graph, &artifact.model, link, schema, element_type, &scores)?,
+        ScoreKind::PathLengths => {
+            add_anomaly_outputs(&mut graph, artifact.model.kind().anomaly_threshold(), element_type, &scores)
+        }
     }
     let set = |domain: &str, version| OperatorSetIdProto { domain: domain.to_owned(), version };
     let model = ModelProto {
@@ -130,59 +138,59 @@ pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
         producer_version: env!("CARGO_PKG_VERSION").to_owned(),
         doc_string: String::new(),
         graph: Some(graph.finish("model")),
-        opset_import: vec![set("", OPERATORS), set(ML, ML_OPERATORS)],
+        opset_import: vec![set("", OPSET_VERSION), set(ML_DOMAIN, ML_OPSET_VERSION)],
         metadata_props: metadata(artifact)?,
     };
     Ok(model.encode_to_vec())
 }
 
-fn with_offset(graph: &mut Graph, artifact: &Artifact, elements: i32, scores: Name) -> Name {
+fn with_offset(graph: &mut OnnxGraphBuilder, artifact: &ModelArtifact, element_type: i32, scores: TensorName) -> TensorName {
     let Some(column) = &artifact.pipeline.offset else { return scores };
-    let offset = graph.input("offset", elements, 1, &format!("column `{column}`, added to the score"));
+    let offset = graph.input("offset", element_type, 1, &format!("column `{column}`, added to the score"));
     graph.node("Add", &[&scores, &offset], Vec::new(), "scores_with_offset")
 }
 
 /// Adds the nodes that convert scores to predictions, and declares the outputs of the graph.
-fn outputs(
-    graph: &mut Graph,
+fn add_outputs(
+    graph: &mut OnnxGraphBuilder,
     model: &Model,
-    link: Link,
-    schema: &Schema,
-    elements: i32,
-    scores: &Name,
+    link: LinkFunction,
+    schema: &EncodedSchema,
+    element_type: i32,
+    scores: &TensorName,
 ) -> Result<(), ExportError> {
     match model.task() {
-        Task::Binary => {
-            let probability = linked(graph, link, elements, scores, 1, "probability");
-            let probability = calibration::of(graph, model, elements, probability);
-            two_classes(graph, schema, elements, &probability, model.cut())
+        PredictionTask::Binary => {
+            let probability = apply_link(graph, link, element_type, scores, 1, "probability");
+            let probability = calibration::add_calibration(graph, model, element_type, probability);
+            add_binary_outputs(graph, schema, element_type, &probability, model.decision_threshold())
         }
-        Task::Multiclass => {
-            linked(graph, link, elements, scores, schema.classes.len(), "probabilities");
+        PredictionTask::Multiclass => {
+            apply_link(graph, link, element_type, scores, schema.classes.len(), "probabilities");
             let best = "probabilities".to_owned();
             let best = graph.node("ArgMax", &[&best], vec![int("axis", 1), int("keepdims", 0)], "best");
-            classes(graph, schema, elements, &best);
+            add_class_outputs(graph, schema, element_type, &best);
             Ok(())
         }
         _ => {
             if let Some(transform) = model.target_transform() {
-                let transformed = linked(graph, link, elements, scores, 1, "transformed_prediction");
-                invert_transform(graph, transform, elements, &transformed);
+                let transformed = apply_link(graph, link, element_type, scores, 1, "transformed_prediction");
+                invert_transform(graph, transform, element_type, &transformed);
             } else {
-                linked(graph, link, elements, scores, 1, "prediction");
+                apply_link(graph, link, element_type, scores, 1, "prediction");
             }
-            graph.output("prediction", elements, Some(1), "");
+            graph.output("prediction", element_type, Some(1), "");
             Ok(())
         }
     }
 }
 
 /// Adds the nodes that convert a prediction of the transformed target to `prediction`, in the original unit.
-fn invert_transform(graph: &mut Graph, transform: TargetTransform, elements: i32, transformed: &Name) {
+fn invert_transform(graph: &mut OnnxGraphBuilder, transform: TargetTransform, element_type: i32, transformed: &TensorName) {
     match transform {
         TargetTransform::Log => graph.node("Exp", &[transformed], Vec::new(), "prediction"),
         TargetTransform::Log1p => {
-            let one = graph.numbers("target_shift", elements, &[1], &[1.0]);
+            let one = graph.numbers("target_shift", element_type, &[1], &[1.0]);
             let shifted = graph.node("Exp", &[transformed], Vec::new(), "shifted_prediction");
             graph.node("Sub", &[&shifted, &one], Vec::new(), "prediction")
         }
@@ -194,47 +202,54 @@ fn invert_transform(graph: &mut Graph, transform: TargetTransform, elements: i32
 }
 
 /// Adds the anomaly score `prediction`, which is 2^−length, and the output `anomaly` if there is a threshold.
-fn anomalies(graph: &mut Graph, threshold: Option<f64>, elements: i32, lengths: &Name) {
-    let factor = graph.numbers("minus_ln_2", elements, &[1], &[-std::f64::consts::LN_2]);
+fn add_anomaly_outputs(graph: &mut OnnxGraphBuilder, threshold: Option<f64>, element_type: i32, lengths: &TensorName) {
+    let factor = graph.numbers("minus_ln_2", element_type, &[1], &[-std::f64::consts::LN_2]);
     let exponent = graph.node("Mul", &[lengths, &factor], Vec::new(), "exponent");
     let score = graph.node("Exp", &[&exponent], Vec::new(), "prediction");
-    graph.output("prediction", elements, Some(1), "between 0 and 1, higher is more anomalous");
+    graph.output("prediction", element_type, Some(1), "between 0 and 1, higher is more anomalous");
     if let Some(threshold) = threshold {
-        let threshold = graph.numbers("threshold", elements, &[1], &[threshold]);
+        let threshold = graph.numbers("threshold", element_type, &[1], &[threshold]);
         graph.node("Greater", &[&score, &threshold], Vec::new(), "anomaly");
         graph.output("anomaly", element::BOOL, Some(1), "whether the score is above the threshold");
     }
 }
 
 /// Adds the nodes that apply the inverse link function to the scores, and names the result `name`.
-fn linked(graph: &mut Graph, link: Link, elements: i32, scores: &Name, outputs: usize, name: &str) -> Name {
+fn apply_link(
+    graph: &mut OnnxGraphBuilder,
+    link: LinkFunction,
+    element_type: i32,
+    scores: &TensorName,
+    outputs: usize,
+    name: &str,
+) -> TensorName {
     match link {
-        Link::Identity => graph.node("Identity", &[scores], Vec::new(), name),
-        Link::Logistic => graph.node("Sigmoid", &[scores], Vec::new(), name),
-        Link::Log => graph.node("Exp", &[scores], Vec::new(), name),
-        Link::Softmax => graph.node("Softmax", &[scores], vec![int("axis", 1)], name),
-        Link::LogOnePlus => graph.node("Softplus", &[scores], Vec::new(), name),
-        Link::Square => {
+        LinkFunction::Identity => graph.node("Identity", &[scores], Vec::new(), name),
+        LinkFunction::Logistic => graph.node("Sigmoid", &[scores], Vec::new(), name),
+        LinkFunction::Log => graph.node("Exp", &[scores], Vec::new(), name),
+        LinkFunction::Softmax => graph.node("Softmax", &[scores], vec![int("axis", 1)], name),
+        LinkFunction::LogOnePlus => graph.node("Softplus", &[scores], Vec::new(), name),
+        LinkFunction::Square => {
             let size = graph.node("Abs", &[scores], Vec::new(), "size");
             graph.node("Mul", &[scores, &size], Vec::new(), name)
         }
-        Link::Step => {
-            let zero = graph.numbers("nothing", elements, &[1], &[0.0]);
+        LinkFunction::Step => {
+            let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
             let above = graph.node("Greater", &[scores, &zero], Vec::new(), "above");
-            graph.node("Cast", &[&above], vec![int("to", i64::from(elements))], name)
+            graph.node("Cast", &[&above], vec![int("to", i64::from(element_type))], name)
         }
-        Link::Probability => {
-            let low = graph.numbers("least", elements, &[], &[0.0]);
-            let high = graph.numbers("most", elements, &[], &[1.0]);
+        LinkFunction::Probability => {
+            let low = graph.numbers("least", element_type, &[], &[0.0]);
+            let high = graph.numbers("most", element_type, &[], &[1.0]);
             graph.node("Clip", &[scores, &low, &high], Vec::new(), name)
         }
-        Link::Shares => {
+        LinkFunction::Shares => {
             let positive = graph.node("Relu", &[scores], Vec::new(), "positive");
             let axes = graph.integers("classes_axis", &[1], vec![1]);
             let sum = graph.node("ReduceSum", &[&positive, &axes], vec![int("keepdims", 1)], "sum_of_shares");
             let share = graph.node("Div", &[&positive, &sum], Vec::new(), "share");
-            let zero = graph.numbers("nothing", elements, &[1], &[0.0]);
-            let even = graph.numbers("even", elements, &[1], &[1.0 / outputs as f64]);
+            let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
+            let even = graph.numbers("even", element_type, &[1], &[1.0 / outputs as f64]);
             let some = graph.node("Greater", &[&sum, &zero], Vec::new(), "some");
             graph.node("Where", &[&some, &share, &even], Vec::new(), name)
         }
@@ -243,35 +258,41 @@ fn linked(graph: &mut Graph, link: Link, elements: i32, scores: &Name, outputs: 
 
 /// Adds `probabilities` for both classes, and `label`, which is the positive class if its probability is at least
 /// `threshold`.
-fn two_classes(graph: &mut Graph, schema: &Schema, elements: i32, probability: &Name, cut: f64) -> Result<(), ExportError> {
+fn add_binary_outputs(
+    graph: &mut OnnxGraphBuilder,
+    schema: &EncodedSchema,
+    element_type: i32,
+    probability: &TensorName,
+    threshold: f64,
+) -> Result<(), ExportError> {
     if schema.classes.len() != 2 {
         return Err(ExportError(format!("it is a binary classifier, but its schema has {} classes", schema.classes.len())));
     }
-    let one = graph.numbers("one", elements, &[1], &[1.0]);
+    let one = graph.numbers("one", element_type, &[1], &[1.0]);
     let other = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
     graph.node("Concat", &[&other, probability], vec![int("axis", 1)], "probabilities");
-    let half = graph.numbers("half", elements, &[1], &[cut]);
-    let positive = graph.node("GreaterOrEqual", &[probability, &half], Vec::new(), "positive");
+    let threshold_value = graph.numbers("half", element_type, &[1], &[threshold]);
+    let positive = graph.node("GreaterOrEqual", &[probability, &threshold_value], Vec::new(), "positive");
     let number = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "number");
     let axes = graph.integers("label_axis", &[1], vec![1]);
     let number = graph.node("Squeeze", &[&number, &axes], Vec::new(), "class_number");
-    classes(graph, schema, elements, &number);
+    add_class_outputs(graph, schema, element_type, &number);
     Ok(())
 }
 
 /// Declares `label` and `probabilities`, given the index of the predicted class.
-fn classes(graph: &mut Graph, schema: &Schema, elements: i32, number: &Name) {
-    let names = graph.texts("classes", &schema.classes);
-    graph.node("Gather", &[&names, number], vec![int("axis", 0)], "label");
+fn add_class_outputs(graph: &mut OnnxGraphBuilder, schema: &EncodedSchema, element_type: i32, class_index: &TensorName) {
+    let names = graph.strings("classes", &schema.classes);
+    graph.node("Gather", &[&names, class_index], vec![int("axis", 0)], "label");
     graph.output("label", element::STRING, None, "the likeliest class");
-    graph.output("probabilities", elements, Some(schema.classes.len()), "a column for each of `sheaf.classes`");
+    graph.output("probabilities", element_type, Some(schema.classes.len()), "a column for each of `sheaf.classes`");
 }
 
 /// Returns the metadata of the file, which describes the model, its features and its classes as JSON.
-fn metadata(artifact: &Artifact) -> Result<Vec<StringStringEntryProto>, ExportError> {
+fn metadata(artifact: &ModelArtifact) -> Result<Vec<StringStringEntryProto>, ExportError> {
     let schema = &artifact.pipeline.schema;
     let sha256 = artifact.sha256().map_err(|e| ExportError(e.to_string()))?;
-    let feature = |feature: &sheaf_learn::shard::Feature| match &feature.kind {
+    let feature = |feature: &sheaf_learn::shard::EncodedFeature| match &feature.kind {
         FeatureKind::Slots { names } => json!({"name": feature.name, "kind": "category", "values": names}),
         _ => json!({"name": feature.name, "kind": "number"}),
     };

@@ -1,23 +1,28 @@
 //! ONNX export of neural networks. As in Sheaf, inputs are standardized in f64 and the layers compute in f32.
 
-use sheaf_learn::networks::{Activation, NetworkModel};
-use sheaf_learn::shard::{FeatureKind, Schema};
+use sheaf_learn::networks::{ActivationFunction, NetworkModel};
+use sheaf_learn::shard::{EncodedSchema, FeatureKind};
 
-use super::graph::{Graph, Name, int};
+use super::graph::{OnnxGraphBuilder, TensorName, int};
 use super::proto::element::{DOUBLE, FLOAT};
-use super::{ExportError, Form, Meaning};
+use super::{ExportError, OnnxExport, ScoreKind};
 
-impl Form for NetworkModel {
-    fn elements(&self) -> i32 {
+impl OnnxExport for NetworkModel {
+    fn score_type(&self) -> i32 {
         DOUBLE
     }
 
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-        scores(graph, self, schema, features)
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
+        add_layers(graph, self, schema, features)
     }
 
-    fn meaning(&self) -> Meaning {
-        Meaning::Linked(self.link())
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::Linked(self.link())
     }
 }
 
@@ -25,8 +30,13 @@ impl Form for NetworkModel {
 ///
 /// # Errors
 /// Returns an error if a feature is sparse or there are no features.
-fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-    let mut value = inputs(graph, model, schema, features)?;
+fn add_layers(
+    graph: &mut OnnxGraphBuilder,
+    model: &NetworkModel,
+    schema: &EncodedSchema,
+    features: &TensorName,
+) -> Result<TensorName, ExportError> {
+    let mut value = add_input_layer(graph, model, schema, features)?;
     let shape = model.shape(schema);
     let numbers =
         |range: &std::ops::Range<usize>| -> Vec<f64> { model.parameters[range.clone()].iter().map(|x| f64::from(*x)).collect() };
@@ -37,7 +47,7 @@ fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
         let biases = graph.numbers(&format!("biases_{number}"), FLOAT, &[layer.outputs], &numbers(&layer.biases));
         value = graph.node("Add", &[&product, &biases], Vec::new(), &format!("layer_{number}"));
         if number + 1 < shape.layers.len() {
-            value = activated(graph, model.activation, &value, number);
+            value = add_activation(graph, model.activation, &value, number);
         }
     }
     let wide = graph.node("Cast", &[&value], vec![int("to", i64::from(DOUBLE))], "outputs");
@@ -49,7 +59,12 @@ fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
 
 /// Adds the input of the first layer: the standardized numeric features, followed by the embedding of each categorical
 /// feature.
-fn inputs(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
+fn add_input_layer(
+    graph: &mut OnnxGraphBuilder,
+    model: &NetworkModel,
+    schema: &EncodedSchema,
+    features: &TensorName,
+) -> Result<TensorName, ExportError> {
     let (mut numeric, mut parts) = (Vec::new(), Vec::new());
     let shape = model.shape(schema);
     let mut tables = shape.embeddings.iter();
@@ -58,13 +73,14 @@ fn inputs(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
             FeatureKind::Numeric { .. } => numeric.push(column as i64),
             FeatureKind::Slots { names } => {
                 let Some(table) = tables.next() else { continue };
-                let index = graph.code(features, DOUBLE, column, names.len());
-                let own = &model.parameters[table.at..table.at + table.slots * table.dimensions];
+                let index = graph.category_index(features, DOUBLE, column, names.len());
+                let embeddings = &model.parameters[table.offset..table.offset + table.categories * table.dimensions];
                 // Append a zero vector as the embedding of a missing category.
-                let mut own: Vec<f64> = own.iter().map(|x| f64::from(*x)).collect();
-                own.resize(own.len() + table.dimensions, 0.0);
-                let own = graph.numbers(&format!("embeddings_{column}"), FLOAT, &[table.slots + 1, table.dimensions], &own);
-                let found = graph.node("Gather", &[&own, &index], vec![int("axis", 0)], &format!("embedded_{column}"));
+                let mut embeddings: Vec<f64> = embeddings.iter().map(|x| f64::from(*x)).collect();
+                embeddings.resize(embeddings.len() + table.dimensions, 0.0);
+                let embeddings =
+                    graph.numbers(&format!("embeddings_{column}"), FLOAT, &[table.categories + 1, table.dimensions], &embeddings);
+                let found = graph.node("Gather", &[&embeddings, &index], vec![int("axis", 0)], &format!("embedded_{column}"));
                 let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
                 parts.push(graph.node("Squeeze", &[&found, &axis], Vec::new(), &format!("category_{column}")));
             }
@@ -88,18 +104,19 @@ fn inputs(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
     }
 }
 
-fn activated(graph: &mut Graph, activation: Activation, value: &Name, layer: usize) -> Name {
+fn add_activation(graph: &mut OnnxGraphBuilder, activation: ActivationFunction, value: &TensorName, layer: usize) -> TensorName {
     let name = format!("hidden_{layer}");
     match activation {
-        Activation::Relu => graph.node("Relu", &[value], Vec::new(), &name),
-        Activation::Tanh => graph.node("Tanh", &[value], Vec::new(), &name),
-        Activation::Gelu => {
-            let number = |graph: &mut Graph, what: &str, x: f64| graph.numbers(&format!("{what}_{layer}"), FLOAT, &[1], &[x]);
-            let node = |graph: &mut Graph, op: &str, a: &Name, b: &Name, what: &str| {
+        ActivationFunction::Relu => graph.node("Relu", &[value], Vec::new(), &name),
+        ActivationFunction::Tanh => graph.node("Tanh", &[value], Vec::new(), &name),
+        ActivationFunction::Gelu => {
+            let number =
+                |graph: &mut OnnxGraphBuilder, what: &str, x: f64| graph.numbers(&format!("{what}_{layer}"), FLOAT, &[1], &[x]);
+            let node = |graph: &mut OnnxGraphBuilder, op: &str, a: &TensorName, b: &TensorName, what: &str| {
                 graph.node(op, &[a, b], Vec::new(), &format!("{what}_{layer}"))
             };
             let (half, one) = (number(graph, "half", 0.5), number(graph, "unit", 1.0));
-            let [root, cube] = Activation::GELU;
+            let [root, cube] = ActivationFunction::GELU;
             let (root, cube) = (number(graph, "root", root), number(graph, "cube", cube));
             let square = node(graph, "Mul", value, value, "square");
             let cubed = node(graph, "Mul", &square, value, "cubed");

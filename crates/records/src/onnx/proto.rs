@@ -231,13 +231,13 @@ pub struct ShapeProto {
 #[derive(Clone, PartialEq, Message)]
 pub struct DimensionProto {
     /// The size of the dimension.
-    #[prost(oneof = "Size", tags = "1, 2")]
-    pub size: Option<Size>,
+    #[prost(oneof = "DimensionSize", tags = "1, 2")]
+    pub size: Option<DimensionSize>,
 }
 
 /// The size of a dimension, either fixed or symbolic.
 #[derive(Clone, PartialEq, Oneof)]
-pub enum Size {
+pub enum DimensionSize {
     /// A fixed size.
     #[prost(int64, tag = "1")]
     Value(i64),

@@ -11,77 +11,92 @@
 use std::collections::BTreeMap;
 
 use sheaf_learn::isolation::model::IsolationModel;
-use sheaf_learn::shard::{FeatureKind, Schema};
-use sheaf_learn::trees::bins::is_narrow;
+use sheaf_learn::shard::{EncodedSchema, FeatureKind};
+use sheaf_learn::trees::bins::is_exact_f32;
 use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::tree::Tree;
+use sheaf_learn::trees::tree::DecisionTree;
 
-use super::graph::{Graph, Name, floats, int, ints, text, texts};
+use super::graph::{OnnxGraphBuilder, TensorName, floats, int, ints, text, texts};
 use super::proto::{AttributeProto, element};
-use super::{ExportError, Form, Meaning};
+use super::{ExportError, OnnxExport, ScoreKind};
 
 /// The distinct sets of categories that go left, by feature. Each set maps to its index among that feature's sets.
-type Sets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
+type CategorySets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
 
 /// The distinct thresholds of each numeric feature, in ascending order.
 type Thresholds = BTreeMap<u32, Vec<f64>>;
 
-impl Form for TreeModel {
-    fn elements(&self) -> i32 {
+impl OnnxExport for TreeModel {
+    fn score_type(&self) -> i32 {
         element::FLOAT
     }
 
-    fn given(&self) -> i32 {
-        if is_wide(self) { element::DOUBLE } else { element::FLOAT }
+    fn input_type(&self) -> i32 {
+        if needs_f64_input(self) { element::DOUBLE } else { element::FLOAT }
     }
 
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-        scores(graph, self, schema, features)
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
+        add_tree_ensemble(graph, self, schema, features)
     }
 
-    fn meaning(&self) -> Meaning {
-        Meaning::Linked(self.link)
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::Linked(self.link)
     }
 }
 
-impl Form for IsolationModel {
-    fn elements(&self) -> i32 {
+impl OnnxExport for IsolationModel {
+    fn score_type(&self) -> i32 {
         element::FLOAT
     }
 
-    fn given(&self) -> i32 {
-        self.forest.given()
+    fn input_type(&self) -> i32 {
+        self.forest.input_type()
     }
 
-    fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-        scores(graph, &self.forest, schema, features)
+    fn add_score_nodes(
+        &self,
+        graph: &mut OnnxGraphBuilder,
+        schema: &EncodedSchema,
+        features: &TensorName,
+    ) -> Result<TensorName, ExportError> {
+        add_tree_ensemble(graph, &self.forest, schema, features)
     }
 
-    fn meaning(&self) -> Meaning {
-        Meaning::Lengths
+    fn score_kind(&self) -> ScoreKind {
+        ScoreKind::PathLengths
     }
 }
 
 /// Returns whether the `features` input must be f64.
-fn is_wide(model: &TreeModel) -> bool {
-    model.trees.iter().flat_map(|tree| &tree.threshold).any(|&threshold| !is_narrow(threshold))
+fn needs_f64_input(model: &TreeModel) -> bool {
+    model.trees.iter().flat_map(|tree| &tree.threshold).any(|&threshold| !is_exact_f32(threshold))
 }
 
 /// Adds the tree ensemble node, which outputs the base score plus the leaf values as one f32 per row and output.
 ///
 /// # Errors
 /// Returns an error if a leaf value or base score exceeds the range of f32.
-fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
-    let sets = sets(model);
-    let thresholds = if is_wide(model) { thresholds(model) } else { Thresholds::new() };
-    let (columns, firsts) = columns(graph, &sets, &thresholds, schema, features);
-    let mut lists = Lists { thresholds, ..Lists::default() };
+fn add_tree_ensemble(
+    graph: &mut OnnxGraphBuilder,
+    model: &TreeModel,
+    schema: &EncodedSchema,
+    features: &TensorName,
+) -> Result<TensorName, ExportError> {
+    let sets = collect_category_sets(model);
+    let thresholds = if needs_f64_input(model) { collect_thresholds(model) } else { Thresholds::new() };
+    let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, features);
+    let mut lists = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
     for (t, tree) in model.trees.iter().enumerate() {
-        lists.take(t, tree, t % model.outputs(), &sets, &firsts);
+        lists.add_tree(t, tree, t % model.outputs(), &sets, &derived_offsets);
     }
     if model.trees.is_empty() {
-        let alone = Tree { value: vec![0.0], ..Tree::default() };
-        lists.take(0, &alone, 0, &sets, &firsts);
+        let zero_tree = DecisionTree { value: vec![0.0], ..DecisionTree::default() };
+        lists.add_tree(0, &zero_tree, 0, &sets, &derived_offsets);
     }
     let base: Vec<f32> = model.base.iter().map(|&b| b as f32).collect();
     if lists.weights.iter().chain(&base).any(|w| !w.is_finite()) {
@@ -91,35 +106,35 @@ fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name
 }
 
 /// Collects the category sets of all categorical splits.
-fn sets(model: &TreeModel) -> Sets<'_> {
-    let mut out = Sets::new();
+fn collect_category_sets(model: &TreeModel) -> CategorySets<'_> {
+    let mut out = CategorySets::new();
     for tree in &model.trees {
         for i in (0..tree.splits()).filter(|&i| tree.categorical[i]) {
-            let own = out.entry(tree.feature[i]).or_default();
-            let next = own.len();
-            own.entry(&tree.slots[i]).or_insert(next);
+            let feature_sets = out.entry(tree.feature[i]).or_default();
+            let next = feature_sets.len();
+            feature_sets.entry(&tree.slots[i]).or_insert(next);
         }
     }
     out
 }
 
 /// Collects the thresholds of all numeric splits.
-fn thresholds(model: &TreeModel) -> Thresholds {
+fn collect_thresholds(model: &TreeModel) -> Thresholds {
     let mut out = Thresholds::new();
     for tree in &model.trees {
         for i in (0..tree.splits()).filter(|&i| !tree.categorical[i]) {
             out.entry(tree.feature[i]).or_default().push(tree.threshold[i]);
         }
     }
-    for own in out.values_mut() {
-        own.sort_by(f64::total_cmp);
-        own.dedup();
+    for values in out.values_mut() {
+        values.sort_by(f64::total_cmp);
+        values.dedup();
     }
     out
 }
 
 /// Adds the nodes that count the thresholds below a feature's value. NaN stays NaN.
-fn place(graph: &mut Graph, features: &Name, feature: u32, thresholds: &[f64]) -> Name {
+fn add_rank_column(graph: &mut OnnxGraphBuilder, features: &TensorName, feature: u32, thresholds: &[f64]) -> TensorName {
     let name = |what: &str| format!("{what}_{feature}");
     let at = graph.integers(&name("number"), &[1], vec![feature.into()]);
     let value = graph.node("Gather", &[features, &at], vec![int("axis", 1)], &name("value"));
@@ -136,36 +151,36 @@ fn place(graph: &mut Graph, features: &Name, feature: u32, thresholds: &[f64]) -
 /// Appends the derived columns to the features: one per category set, and one rank column per feature in `thresholds`.
 ///
 /// Returns the resulting matrix and the index of each feature's first derived column.
-fn columns(
-    graph: &mut Graph,
-    sets: &Sets<'_>,
+fn add_derived_columns(
+    graph: &mut OnnxGraphBuilder,
+    sets: &CategorySets<'_>,
     thresholds: &Thresholds,
-    schema: &Schema,
-    features: &Name,
-) -> (Name, BTreeMap<u32, usize>) {
+    schema: &EncodedSchema,
+    features: &TensorName,
+) -> (TensorName, BTreeMap<u32, usize>) {
     let narrow = match thresholds.is_empty() {
         true => features.clone(),
         false => graph.node("Cast", &[features], vec![int("to", element::FLOAT.into())], "narrow_features"),
     };
-    let (mut names, mut firsts) = (vec![narrow.clone()], BTreeMap::new());
+    let (mut names, mut derived_offsets) = (vec![narrow.clone()], BTreeMap::new());
     let mut end = schema.features.len();
-    for (&feature, own) in sets {
+    for (&feature, entries) in sets {
         let slots = match &schema.features[feature as usize].kind {
             FeatureKind::Slots { names } => names.len(),
             _ => 0,
         };
-        names.push(sides(graph, &narrow, feature as usize, slots, own));
-        firsts.insert(feature, end);
-        end += own.len();
+        names.push(add_category_set_columns(graph, &narrow, feature as usize, slots, entries));
+        derived_offsets.insert(feature, end);
+        end += entries.len();
     }
-    for (&feature, own) in thresholds {
-        names.push(place(graph, features, feature, own));
-        firsts.insert(feature, end);
+    for (&feature, entries) in thresholds {
+        names.push(add_rank_column(graph, features, feature, entries));
+        derived_offsets.insert(feature, end);
         end += 1;
     }
     match names.as_slice() {
-        [only] => (only.clone(), firsts),
-        _ => (graph.node("Concat", &names.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "columns"), firsts),
+        [only] => (only.clone(), derived_offsets),
+        _ => (graph.node("Concat", &names.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "columns"), derived_offsets),
     }
 }
 
@@ -173,9 +188,15 @@ fn columns(
 ///
 /// Two lookups keep the table small. The first maps a code to its group, which is the codes that every set treats
 /// alike. The second maps the group to a row that has 0 (left) or 1 (right) for each set.
-fn sides(graph: &mut Graph, features: &Name, feature: usize, slots: usize, own: &BTreeMap<&[u32], usize>) -> Name {
-    let mut right = vec![vec![true; own.len()]; slots];
-    for (set, &number) in own {
+fn add_category_set_columns(
+    graph: &mut OnnxGraphBuilder,
+    features: &TensorName,
+    feature: usize,
+    slots: usize,
+    feature_sets: &BTreeMap<&[u32], usize>,
+) -> TensorName {
+    let mut right = vec![vec![true; feature_sets.len()]; slots];
+    for (set, &number) in feature_sets {
         set.iter().filter(|&&slot| (slot as usize) < slots).for_each(|&slot| right[slot as usize][number] = false);
     }
     let mut groups: BTreeMap<&[bool], usize> = BTreeMap::new();
@@ -185,15 +206,15 @@ fn sides(graph: &mut Graph, features: &Name, feature: usize, slots: usize, own: 
         group_of.push(*groups.entry(row).or_insert(next) as i64);
     }
     group_of.push(groups.len() as i64);
-    let mut table = vec![f64::NAN; (groups.len() + 1) * own.len()];
+    let mut table = vec![f64::NAN; (groups.len() + 1) * feature_sets.len()];
     for (row, group) in &groups {
-        let out = &mut table[group * own.len()..(group + 1) * own.len()];
+        let out = &mut table[group * feature_sets.len()..(group + 1) * feature_sets.len()];
         out.iter_mut().zip(*row).for_each(|(o, &right)| *o = f64::from(u8::from(right)));
     }
-    let index = graph.code(features, element::FLOAT, feature, slots);
+    let index = graph.category_index(features, element::FLOAT, feature, slots);
     let group_of = graph.integers(&format!("groups_{feature}"), &[slots + 1], group_of);
     let group = graph.node("Gather", &[&group_of, &index], vec![int("axis", 0)], &format!("group_{feature}"));
-    let table = graph.numbers(&format!("table_{feature}"), element::FLOAT, &[groups.len() + 1, own.len()], &table);
+    let table = graph.numbers(&format!("table_{feature}"), element::FLOAT, &[groups.len() + 1, feature_sets.len()], &table);
     let rows = graph.node("Gather", &[&table, &group], vec![int("axis", 0)], &format!("rows_{feature}"));
     let axes = graph.integers(&format!("axes_{feature}"), &[1], vec![1]);
     graph.node("Squeeze", &[&rows, &axes], Vec::new(), &format!("sides_{feature}"))
@@ -201,7 +222,7 @@ fn sides(graph: &mut Graph, features: &Name, feature: usize, slots: usize, own: 
 
 /// The attribute arrays of `TreeEnsembleRegressor`, with one entry per node or one entry per leaf.
 #[derive(Default)]
-struct Lists {
+struct EnsembleArrays {
     /// The thresholds of the features whose splits compare ranks instead of values.
     thresholds: Thresholds,
     trees: Vec<i64>,
@@ -209,8 +230,8 @@ struct Lists {
     features: Vec<i64>,
     values: Vec<f32>,
     leaves: Vec<bool>,
-    lower: Vec<i64>,
-    upper: Vec<i64>,
+    true_children: Vec<i64>,
+    false_children: Vec<i64>,
     missing: Vec<i64>,
     leaf_trees: Vec<i64>,
     leaf_nodes: Vec<i64>,
@@ -218,21 +239,28 @@ struct Lists {
     weights: Vec<f32>,
 }
 
-impl Lists {
+impl EnsembleArrays {
     /// Appends a tree. Its splits are numbered from 0, followed by its leaves.
-    fn take(&mut self, number: usize, tree: &Tree, target: usize, sets: &Sets<'_>, firsts: &BTreeMap<u32, usize>) {
+    fn add_tree(
+        &mut self,
+        number: usize,
+        tree: &DecisionTree,
+        target: usize,
+        sets: &CategorySets<'_>,
+        derived_offsets: &BTreeMap<u32, usize>,
+    ) {
         let splits = tree.splits();
         let node = |child: i32| -> i64 { if child < 0 { (splits as i32 + !child).into() } else { child.into() } };
         for i in 0..splits {
             let feature = tree.feature[i];
             let (column, threshold) = match tree.categorical[i] {
-                true => (firsts[&feature] + sets[&feature][tree.slots[i].as_slice()], 0.5),
+                true => (derived_offsets[&feature] + sets[&feature][tree.slots[i].as_slice()], 0.5),
                 false => match self.thresholds.get(&feature) {
-                    Some(own) if tree.threshold[i] < f32::MAX.into() => {
-                        (firsts[&feature], own.partition_point(|&t| t < tree.threshold[i]) as f32)
+                    Some(values) if tree.threshold[i] < f32::MAX.into() => {
+                        (derived_offsets[&feature], values.partition_point(|&t| t < tree.threshold[i]) as f32)
                     }
-                    Some(_) => (firsts[&feature], f32::INFINITY),
-                    None => (feature as usize, open(tree.threshold[i] as f32)),
+                    Some(_) => (derived_offsets[&feature], f32::INFINITY),
+                    None => (feature as usize, unclamped_threshold(tree.threshold[i] as f32)),
                 },
             };
             self.push(number, i, column, threshold, [node(tree.left[i]), node(tree.right[i])], tree.missing_left[i]);
@@ -253,8 +281,8 @@ impl Lists {
         self.nodes.push(node as i64);
         self.features.push(column as i64);
         self.values.push(threshold);
-        self.lower.push(children[0]);
-        self.upper.push(children[1]);
+        self.true_children.push(children[0]);
+        self.false_children.push(children[1]);
         self.missing.push(missing_left.into());
     }
 
@@ -270,8 +298,8 @@ impl Lists {
             ints("nodes_featureids", self.features),
             floats("nodes_values", self.values),
             texts("nodes_modes", modes),
-            ints("nodes_truenodeids", self.lower),
-            ints("nodes_falsenodeids", self.upper),
+            ints("nodes_truenodeids", self.true_children),
+            ints("nodes_falsenodeids", self.false_children),
             ints("nodes_missing_value_tracks_true", self.missing),
             ints("target_treeids", self.leaf_trees),
             ints("target_nodeids", self.leaf_nodes),
@@ -285,6 +313,6 @@ impl Lists {
 ///
 /// Sheaf clamps infinite inputs to the largest finite value, but ONNX runtimes do not. This sends infinite inputs down
 /// the same branch in both.
-fn open(threshold: f32) -> f32 {
+fn unclamped_threshold(threshold: f32) -> f32 {
     if threshold == f32::MAX { f32::INFINITY } else { threshold }
 }

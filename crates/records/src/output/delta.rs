@@ -6,100 +6,112 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::SchemaRef;
-use sheaf_dataflow::delta::DeltaLayout;
-use sheaf_dataflow::delta::write::{self, Added, Addition};
-use sheaf_dataflow::stores::Stores;
+use sheaf_formats::delta::DeltaLayout;
+use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};
+use sheaf_storage::stores::StoreRegistry;
 
-use super::objects::remove_folders;
-use super::{StagedFile, Target, not_replaced, refused};
-use crate::fault::{Fault, Kind};
+use super::objects::remove_empty_directories;
+use super::{OutputTarget, StagedFile, cannot_overwrite, denied_to_job_error};
+use crate::error::{ExecutionError, ExecutionErrorKind};
 use crate::retry;
 
 /// A table version that is being written.
 #[derive(Debug)]
-pub struct Version {
-    stores: Stores,
-    place: String,
-    target: Target,
+pub struct DeltaCommitter {
+    stores: StoreRegistry,
+    location: String,
+    target: OutputTarget,
     /// The layout of the files, once the schema of the rows is known.
     layout: Option<Box<DeltaLayout>>,
 }
 
 /// The prefix of the name of a run's directory.
-const RUN: &str = "run-";
+const RUN_PREFIX: &str = "run-";
 
-fn addition(target: &Target) -> Addition {
-    Addition { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
+fn addition(target: &OutputTarget) -> DeltaWriteOptions {
+    DeltaWriteOptions { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
 }
 
 /// Checks that an existing table may be written, or that the directory of a new table holds only the files of killed
 /// runs.
-pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault> {
-    let place = stores.canonical(&target.to).map_err(refused)?;
-    if write::is_table(stores, &place).await? {
-        return Ok(write::check(stores, &place, addition(target)).await?);
+pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
+    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    if write::is_table(stores, &location).await? {
+        return Ok(write::check_write(stores, &location, addition(target)).await?);
     }
-    let there = stores.list(&place).await?;
-    let mut names = there.iter().filter_map(|file| file.strip_prefix(&place)).map(|name| name.trim_start_matches('/'));
-    match names.all(|name| name.starts_with(RUN) && name.contains('/')) {
+    let existing = stores.list(&location).await?;
+    let mut names = existing.iter().filter_map(|file| file.strip_prefix(&location)).map(|name| name.trim_start_matches('/'));
+    match names.all(|name| name.starts_with(RUN_PREFIX) && name.contains('/')) {
         true => Ok(()),
-        false => Err(not_replaced(&place, "it contains files but is not a Delta table")),
+        false => Err(cannot_overwrite(&location, "it contains files but is not a Delta table")),
     }
 }
 
-pub(super) async fn check_columns(stores: &Stores, target: &Target, columns: SchemaRef, is_complete: bool) -> Result<(), Fault> {
-    let place = stores.canonical(&target.to).map_err(refused)?;
+pub(super) async fn check_columns(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+    columns: SchemaRef,
+    is_complete: bool,
+) -> Result<(), ExecutionError> {
+    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
     match is_complete {
-        true => Ok(write::layout(stores, &place, columns).await.map(drop)?),
-        false => Ok(write::check_columns(stores, &place, columns).await?),
+        true => Ok(write::plan_layout(stores, &location, columns).await.map(drop)?),
+        false => Ok(write::check_columns(stores, &location, columns).await?),
     }
 }
 
-pub(super) async fn written(stores: &Stores, target: &Target) -> Result<Option<(String, u64)>, Fault> {
-    let place = stores.canonical(&target.to).map_err(refused)?;
-    Ok(write::rows_of(stores, &place, &target.token).await?.map(|rows| (place, rows)))
+pub(super) async fn find_committed(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+) -> Result<Option<(String, u64)>, ExecutionError> {
+    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    Ok(write::find_committed_rows(stores, &location, &target.token).await?.map(|rows| (location, rows)))
 }
 
-impl Version {
-    pub(super) async fn open(stores: &Stores, target: &Target) -> Result<Self, Fault> {
+impl DeltaCommitter {
+    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
-        let place = stores.canonical(&target.to).map_err(refused)?;
-        Ok(Self { stores: stores.clone(), place, target: target.clone(), layout: None })
+        let place = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+        Ok(Self { stores: stores.clone(), location: place, target: target.clone(), layout: None })
     }
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
-    pub(super) async fn plan_layout(&mut self, rows: SchemaRef) -> Result<DeltaLayout, Fault> {
-        let layout = write::layout(&self.stores, &self.place, rows).await?;
+    pub(super) async fn plan_layout(&mut self, rows: SchemaRef) -> Result<DeltaLayout, ExecutionError> {
+        let layout = write::plan_layout(&self.stores, &self.location, rows).await?;
         self.layout = Some(Box::new(layout.clone()));
         Ok(layout)
     }
 
     /// Returns the name of the run's directory inside the table.
-    fn folder(&self) -> String {
-        format!("{RUN}{}", self.target.token)
+    fn run_directory(&self) -> String {
+        format!("{RUN_PREFIX}{}", self.target.token)
     }
 
     pub(super) fn staging(&self) -> String {
-        format!("{}/{}", self.place, self.folder())
+        format!("{}/{}", self.location, self.run_directory())
     }
 
     /// Returns the log entries of the files, after checking with one listing that they exist in the run's directory.
-    async fn locate(&self, files: Vec<StagedFile>) -> Result<Vec<Added>, Fault> {
-        let (folder, staging) = (self.folder(), self.staging());
-        let listed = retry::store(|| self.stores.list(&staging)).await?;
+    async fn locate(&self, files: Vec<StagedFile>) -> Result<Vec<NewDataFile>, ExecutionError> {
+        let (folder, staging) = (self.run_directory(), self.staging());
+        let listed = retry::with_store_retries(|| self.stores.list(&staging)).await?;
         let names: HashSet<&str> = listed.iter().filter_map(|location| location.rsplit('/').next()).collect();
         let convert = |StagedFile { name, rows, delta }| {
             if !names.contains(name.as_str()) {
                 let remedy = "the table must be on storage that the coordinator and all workers share";
-                return Err(Fault::new(Kind::Data, format!("{staging}/{name} not found, though a worker wrote it; {remedy}")));
+                return Err(ExecutionError::new(
+                    ExecutionErrorKind::Data,
+                    format!("{staging}/{name} not found, though a worker wrote it; {remedy}"),
+                ));
             }
-            let description = delta.ok_or_else(|| Fault::internal(format!("{name} was not written for a Delta table")))?;
-            Ok(Added { path: format!("{folder}/{name}"), rows, description })
+            let description =
+                delta.ok_or_else(|| ExecutionError::internal(format!("{name} was not written for a Delta table")))?;
+            Ok(NewDataFile { path: format!("{folder}/{name}"), rows, description })
         };
         files.into_iter().map(convert).collect()
     }
 
-    pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, Fault> {
+    pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
         let files = match self.locate(files).await {
             Ok(files) => files,
             Err(fault) => {
@@ -107,13 +119,15 @@ impl Version {
                 return Err(fault);
             }
         };
-        let layout =
-            self.layout.take().ok_or_else(|| Fault::internal("the files of a Delta table were written without a layout"))?;
-        match write::add(&self.stores, &self.place, addition(&self.target), *layout, files).await {
-            Ok(()) => Ok(self.place),
+        let layout = self
+            .layout
+            .take()
+            .ok_or_else(|| ExecutionError::internal("the files of a Delta table were written without a layout"))?;
+        match write::commit_files(&self.stores, &self.location, addition(&self.target), *layout, files).await {
+            Ok(()) => Ok(self.location),
             Err(error) => {
                 // After any other error the commit may have succeeded, and then the table needs the files.
-                if error.is_job() {
+                if error.is_job_error() {
                     self.discard().await;
                 }
                 Err(error.into())
@@ -125,7 +139,7 @@ impl Version {
     /// get here after its successor has committed the same run.
     pub(super) async fn discard(self) {
         let staging = self.staging();
-        match write::rows_of(&self.stores, &self.place, &self.target.token).await {
+        match write::find_committed_rows(&self.stores, &self.location, &self.target.token).await {
             Ok(None) => {}
             Ok(Some(_)) => return,
             Err(error) => {
@@ -136,6 +150,6 @@ impl Version {
         if let Err(error) = self.stores.delete_folder(&staging).await {
             tracing::warn!(folder = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
-        remove_folders(&self.stores, &staging);
+        remove_empty_directories(&self.stores, &staging);
     }
 }

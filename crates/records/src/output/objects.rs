@@ -8,31 +8,31 @@ use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::error::DataError;
-use sheaf_dataflow::stores::Stores;
-use sheaf_job::Mode;
+use sheaf_job::WriteMode;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use super::{MARKER, Marker, Target, is_marker, not_replaced, refused};
-use crate::fault::Fault;
+use super::{MARKER, OutputMarker, OutputTarget, cannot_overwrite, denied_to_job_error, is_marker};
+use crate::error::ExecutionError;
+use crate::json_store::join;
 use crate::retry;
-use crate::shelf::join;
 
 /// The name of the staging directory, as in Spark and Hadoop.
 const TEMPORARY: &str = "_temporary";
 
 /// The file name of the commit plan.
-const NOTE: &str = "commit.json";
+const PLAN_FILE: &str = "commit.json";
 
 /// Maximum number of files that are copied concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENT_COPIES: usize = 8;
 
 /// The steps of a commit, recorded before any of them is taken.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Note {
+struct CommitPlan {
     /// The file name of the commit marker.
     marker: String,
     /// The content of the commit marker.
-    written: Marker,
+    written: OutputMarker,
     /// Pairs of a staged file name and its final name.
     moves: Vec<(String, String)>,
     /// The existing files that the commit deletes.
@@ -41,58 +41,61 @@ struct Note {
 
 /// An output that is committed file by file.
 #[derive(Debug)]
-pub struct Objects {
-    stores: Stores,
-    place: String,
-    target: Target,
+pub struct ObjectCommitter {
+    stores: StoreRegistry,
+    location: String,
+    target: OutputTarget,
 }
 
-pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault> {
-    let place = stores.canonical(&target.to).map_err(refused)?;
-    if target.mode == Mode::Append {
+pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
+    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    if target.mode == WriteMode::Append {
         return Ok(());
     }
-    before(stores, &place, &target.writer).await.map(drop)
+    replaceable_files(stores, &location, &target.writer).await.map(drop)
 }
 
-pub(super) async fn written(stores: &Stores, target: &Target) -> Result<Option<(String, u64)>, Fault> {
-    let place = stores.canonical(&target.to).map_err(refused)?;
-    finish_all(stores, &place).await?;
-    let marker: Option<Marker> = read(stores, &join(&place, &marker_name(target))).await?;
+pub(super) async fn find_committed(
+    stores: &StoreRegistry,
+    target: &OutputTarget,
+) -> Result<Option<(String, u64)>, ExecutionError> {
+    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    recover_commits(stores, &location).await?;
+    let marker: Option<OutputMarker> = read(stores, &join(&location, &marker_name(target))).await?;
     let marker = marker.filter(|marker| marker.writer == target.writer && marker.token == target.token);
-    Ok(marker.map(|marker| (place, marker.rows)))
+    Ok(marker.map(|marker| (location, marker.rows)))
 }
 
-impl Objects {
-    pub(super) async fn open(stores: &Stores, target: &Target) -> Result<Self, Fault> {
+impl ObjectCommitter {
+    pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
-        let place = stores.canonical(&target.to).map_err(refused)?;
-        Ok(Self { stores: stores.clone(), place, target: target.clone() })
+        let place = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+        Ok(Self { stores: stores.clone(), location: place, target: target.clone() })
     }
 
     pub(super) fn staging(&self) -> String {
-        format!("{}/{TEMPORARY}/{}", self.place, self.target.token)
+        format!("{}/{TEMPORARY}/{}", self.location, self.target.token)
     }
 
-    pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, Fault> {
-        finish_all(&self.stores, &self.place).await?;
-        let named = |file: &String| match self.target.mode {
+    pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, ExecutionError> {
+        recover_commits(&self.stores, &self.location).await?;
+        let final_name = |file: &String| match self.target.mode {
             // Add the run's token, so that names do not collide with those of other runs.
-            Mode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
+            WriteMode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
             _ => file.clone(),
         };
-        let moves: Vec<_> = files.iter().map(|file| (file.clone(), named(file))).collect();
+        let moves: Vec<_> = files.iter().map(|file| (file.clone(), final_name(file))).collect();
         let files: Vec<String> = moves.iter().map(|(_, name)| name.clone()).collect();
         let replaced = match self.target.mode {
-            Mode::Append => Vec::new(),
-            _ => before(&self.stores, &self.place, &self.target.writer).await?,
+            WriteMode::Append => Vec::new(),
+            _ => replaceable_files(&self.stores, &self.location, &self.target.writer).await?,
         };
         let replaced = replaced.into_iter().filter(|old| !files.contains(old)).collect();
-        let written = Marker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
-        let note = Note { marker: marker_name(&self.target), written, moves, replaced };
-        write(&self.stores, &format!("{}/{NOTE}", self.staging()), &note).await?;
-        finish(&self.stores, &self.place, &self.target.token, &note).await?;
-        Ok(self.place)
+        let written = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
+        let plan = CommitPlan { marker: marker_name(&self.target), written, moves, replaced };
+        write(&self.stores, &format!("{}/{PLAN_FILE}", self.staging()), &plan).await?;
+        apply_plan(&self.stores, &self.location, &self.target.token, &plan).await?;
+        Ok(self.location)
     }
 
     pub(super) async fn discard(self) {
@@ -100,84 +103,86 @@ impl Objects {
         if let Err(error) = self.stores.delete_folder(&staging).await {
             tracing::warn!(folder = staging, %error, "failed to remove the staging directory");
         }
-        remove_folders(&self.stores, &staging);
+        remove_empty_directories(&self.stores, &staging);
     }
 }
 
-fn marker_name(target: &Target) -> String {
+fn marker_name(target: &OutputTarget) -> String {
     match target.mode {
-        Mode::Append => format!("_sheaf-{}.json", target.token),
+        WriteMode::Append => format!("_sheaf-{}.json", target.token),
         _ => MARKER.to_owned(),
     }
 }
 
 /// Returns the existing files that `writer` owns and may replace. Fails if the location holds any other data.
-async fn before(stores: &Stores, place: &str, writer: &str) -> Result<Vec<String>, Fault> {
-    let there = retry::store(|| stores.list(place)).await?;
-    let names = there.iter().filter_map(|file| file.strip_prefix(place)).map(|name| name.trim_start_matches('/').to_owned());
-    let (unseen, names): (Vec<_>, Vec<_>) = names.partition(|name| name.starts_with(&format!("{TEMPORARY}/")));
+async fn replaceable_files(stores: &StoreRegistry, location: &str, writer: &str) -> Result<Vec<String>, ExecutionError> {
+    let existing = retry::with_store_retries(|| stores.list(location)).await?;
+    let names =
+        existing.iter().filter_map(|file| file.strip_prefix(location)).map(|name| name.trim_start_matches('/').to_owned());
+    let (staged, names): (Vec<_>, Vec<_>) = names.partition(|name| name.starts_with(&format!("{TEMPORARY}/")));
     let (markers, others): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_marker(name));
-    let (mut own, mut written) = (BTreeSet::new(), Vec::new());
+    let (mut owned, mut written) = (BTreeSet::new(), Vec::new());
     for name in markers {
-        written.extend(read::<Marker>(stores, &join(place, &name)).await?);
-        own.extend((name != MARKER).then_some(name));
+        written.extend(read::<OutputMarker>(stores, &join(location, &name)).await?);
+        owned.extend((name != MARKER).then_some(name));
     }
     // A run that was killed during its commit has a plan but no marker yet.
-    for name in unseen.iter().filter(|name| name.ends_with(&format!("/{NOTE}"))) {
-        let Some(note) = read::<Note>(stores, &join(place, name)).await? else { continue };
-        own.extend(note.replaced);
-        written.push(note.written);
+    for name in staged.iter().filter(|name| name.ends_with(&format!("/{PLAN_FILE}"))) {
+        let Some(plan) = read::<CommitPlan>(stores, &join(location, name)).await? else { continue };
+        owned.extend(plan.replaced);
+        written.push(plan.written);
     }
     for marker in written {
         if marker.writer != writer {
-            return Err(not_replaced(place, &format!("it was written by `{}`", marker.writer)));
+            return Err(cannot_overwrite(location, &format!("it was written by `{}`", marker.writer)));
         }
-        own.extend(marker.files);
+        owned.extend(marker.files);
     }
     // Hidden files of other tools, such as `_SUCCESS`, hold no rows and are ignored.
-    let is_foreign = |name: &&String| !own.contains(*name) && !name.starts_with(['_', '.']);
-    match others.iter().find(is_foreign) {
-        Some(_) => Err(not_replaced(place, "it contains files that this job did not write")),
-        None => Ok(own.into_iter().collect()),
+    let is_unowned = |name: &&String| !owned.contains(*name) && !name.starts_with(['_', '.']);
+    match others.iter().find(is_unowned) {
+        Some(_) => Err(cannot_overwrite(location, "it contains files that this job did not write")),
+        None => Ok(owned.into_iter().collect()),
     }
 }
 
 /// Completes the commits of runs that were killed after writing their plan.
-async fn finish_all(stores: &Stores, place: &str) -> Result<(), Fault> {
-    let temporary = format!("{place}/{TEMPORARY}");
-    for file in retry::store(|| stores.list(&temporary)).await? {
-        let token = file.strip_prefix(&temporary).and_then(|rest| rest.trim_start_matches('/').strip_suffix(&format!("/{NOTE}")));
+async fn recover_commits(stores: &StoreRegistry, location: &str) -> Result<(), ExecutionError> {
+    let temporary = format!("{location}/{TEMPORARY}");
+    for file in retry::with_store_retries(|| stores.list(&temporary)).await? {
+        let token =
+            file.strip_prefix(&temporary).and_then(|rest| rest.trim_start_matches('/').strip_suffix(&format!("/{PLAN_FILE}")));
         if let Some(token) = token
-            && let Some(note) = read::<Note>(stores, &file).await?
+            && let Some(plan) = read::<CommitPlan>(stores, &file).await?
         {
-            finish(stores, place, token, &note).await?;
+            apply_plan(stores, location, token, &plan).await?;
         }
     }
     Ok(())
 }
 
-async fn finish(stores: &Stores, place: &str, token: &str, note: &Note) -> Result<(), Fault> {
-    let staging = format!("{place}/{TEMPORARY}/{token}");
-    for some in note.moves.chunks(AT_ONCE) {
-        try_join_all(some.iter().map(|(from, to)| put(stores, join(&staging, from), join(place, to)))).await?;
+async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
+    let staging = format!("{location}/{TEMPORARY}/{token}");
+    for batch in plan.moves.chunks(CONCURRENT_COPIES) {
+        try_join_all(batch.iter().map(|(from, to)| copy_staged_file(stores, join(&staging, from), join(location, to)))).await?;
     }
-    for old in &note.replaced {
-        let old = join(place, old);
-        retry::store(|| stores.delete(&old)).await?;
+    for old in &plan.replaced {
+        let old = join(location, old);
+        retry::with_store_retries(|| stores.delete(&old)).await?;
     }
-    write(stores, &join(place, &note.marker), &note.written).await?;
+    write(stores, &join(location, &plan.marker), &plan.written).await?;
     // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
-    let mut left = retry::store(|| stores.list(&staging)).await?;
-    left.sort_by_key(|file| file.ends_with(&format!("/{NOTE}")));
-    for file in &left {
-        retry::store(|| stores.delete(file)).await?;
+    let mut remaining = retry::with_store_retries(|| stores.list(&staging)).await?;
+    remaining.sort_by_key(|file| file.ends_with(&format!("/{PLAN_FILE}")));
+    for file in &remaining {
+        retry::with_store_retries(|| stores.delete(file)).await?;
     }
-    remove_folders(stores, &staging);
+    remove_empty_directories(stores, &staging);
     Ok(())
 }
 
-async fn put(stores: &Stores, from: String, to: String) -> Result<(), DataError> {
-    match retry::store(|| stores.copy(&from, &to)).await {
+async fn copy_staged_file(stores: &StoreRegistry, from: String, to: String) -> Result<(), DataError> {
+    match retry::with_store_retries(|| stores.copy(&from, &to)).await {
         // Another process is applying the same plan and has already moved this file.
         Err(DataError::NotFound { .. }) if stores.size(&to).await?.is_some() => Ok(()),
         moved => moved,
@@ -185,23 +190,25 @@ async fn put(stores: &Stores, from: String, to: String) -> Result<(), DataError>
 }
 
 /// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
-pub(super) fn remove_folders(stores: &Stores, staging: &str) {
-    let Ok(folder) = stores.folder(staging) else { return };
+pub(super) fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
+    let Ok(folder) = stores.resolve_local_path(staging) else { return };
     for folder in folder.ancestors().take(2) {
         // Ignore errors, because another run may be using the directory or may have removed it.
         let _ = std::fs::remove_dir(folder);
     }
 }
 
-async fn read<T: serde::de::DeserializeOwned>(stores: &Stores, location: &str) -> Result<Option<T>, Fault> {
-    match retry::store(|| stores.get(location)).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| Fault::internal(format!("failed to parse {location}: {e}"))),
+async fn read<T: serde::de::DeserializeOwned>(stores: &StoreRegistry, location: &str) -> Result<Option<T>, ExecutionError> {
+    match retry::with_store_retries(|| stores.get(location)).await {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|e| ExecutionError::internal(format!("failed to parse {location}: {e}"))),
         Err(DataError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-async fn write<T: Serialize>(stores: &Stores, location: &str, value: &T) -> Result<(), Fault> {
-    let bytes = bytes::Bytes::from(serde_json::to_vec_pretty(value).map_err(Fault::internal)?);
-    Ok(retry::store(|| stores.put_atomic(location, bytes.clone())).await?)
+async fn write<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
+    let bytes = bytes::Bytes::from(serde_json::to_vec_pretty(value).map_err(ExecutionError::internal)?);
+    Ok(retry::with_store_retries(|| stores.put_atomic(location, bytes.clone())).await?)
 }

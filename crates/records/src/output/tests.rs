@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use parquet::arrow::ArrowWriter;
-use sheaf_dataflow::stores::StoreOptions;
+use sheaf_storage::stores::StoreOptions;
 
 use super::*;
 
-fn stores(folder: &Path) -> Stores {
-    Stores::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap()
+fn stores(folder: &Path) -> StoreRegistry {
+    StoreRegistry::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap()
 }
 
-fn target(to: &Path, mode: Mode, writer: &str, token: &str) -> Target {
-    Target { to: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
+fn target(to: &Path, mode: WriteMode, writer: &str, token: &str) -> OutputTarget {
+    OutputTarget { to: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
 }
 
 /// Stages and commits files that contain `text`, as the workers and the driver do.
-async fn write(target: &Target, output: Output, text: &str, files: usize) -> Result<String, Fault> {
+async fn write(target: &OutputTarget, output: OutputCommitter, text: &str, files: usize) -> Result<String, ExecutionError> {
     let names: Vec<String> = (0..files).map(|i| format!("part-{i:05}.parquet")).collect();
     let staging = output.staging();
     std::fs::create_dir_all(&staging).unwrap();
@@ -29,13 +29,13 @@ async fn write(target: &Target, output: Output, text: &str, files: usize) -> Res
     output.commit(names.into_iter().map(|name| StagedFile { name, rows: 1, delta: None }).collect()).await
 }
 
-async fn write_to(folder: &Path, target: &Target, text: &str, files: usize) -> Result<String, Fault> {
+async fn write_to(folder: &Path, target: &OutputTarget, text: &str, files: usize) -> Result<String, ExecutionError> {
     write(target, target.open(&stores(folder)).await?, text, files).await
 }
 
 /// Opens the object store committer on a local directory, so that it can be tested without an object store.
-async fn objects(folder: &Path, target: &Target) -> Result<Output, Fault> {
-    Ok(Output::Objects(objects::Objects::open(&stores(folder), target).await?))
+async fn objects(folder: &Path, target: &OutputTarget) -> Result<OutputCommitter, ExecutionError> {
+    Ok(OutputCommitter::Objects(objects::ObjectCommitter::open(&stores(folder), target).await?))
 }
 
 /// Returns the name and content of each data file in `to`, ignoring names that start with an underscore.
@@ -47,30 +47,30 @@ fn rows(to: &Path) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn a_run_that_broke_off_finds_what_it_wrote() {
+async fn resumed_run_finds_its_committed_output() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("out");
-    for mode in [Mode::Overwrite, Mode::Append] {
+    for mode in [WriteMode::Overwrite, WriteMode::Append] {
         let (first, stores) = (target(&to, mode, "a", "t"), stores(folder.path()));
-        assert!(first.written(&stores).await.unwrap().is_none());
+        assert!(first.find_committed(&stores).await.unwrap().is_none());
         write_to(folder.path(), &first, "one", 1).await.unwrap();
-        assert_eq!(first.written(&stores).await.unwrap().unwrap(), (to.to_str().unwrap().to_owned(), 1));
-        assert!(target(&to, mode, "a", "later").written(&stores).await.unwrap().is_none());
+        assert_eq!(first.find_committed(&stores).await.unwrap().unwrap(), (to.to_str().unwrap().to_owned(), 1));
+        assert!(target(&to, mode, "a", "later").find_committed(&stores).await.unwrap().is_none());
     }
     // Simulate a kill between the two renames. The old output has been moved away, and is deleted after the new commit.
     std::fs::rename(&to, folder.path().join(".out.t.old")).unwrap();
-    write_to(folder.path(), &target(&to, Mode::Overwrite, "a", "t"), "two", 1).await.unwrap();
+    write_to(folder.path(), &target(&to, WriteMode::Overwrite, "a", "t"), "two", 1).await.unwrap();
     assert_eq!(rows(&to), [("part-00000.parquet".to_owned(), "two".to_owned())]);
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
-async fn only_the_same_writer_replaces_folders_and_objects() {
+async fn only_the_owner_can_overwrite_an_output() {
     for by_objects in [false, true] {
         let folder = tempfile::tempdir().unwrap();
         let to = folder.path().join("out");
         let replace = async |to: &Path, writer: &str, token: &str, text: &str, files: usize| {
-            let target = target(to, Mode::Overwrite, writer, token);
+            let target = target(to, WriteMode::Overwrite, writer, token);
             let output =
                 if by_objects { objects(folder.path(), &target).await } else { target.open(&stores(folder.path())).await };
             write(&target, output?, text, files).await
@@ -90,61 +90,65 @@ async fn only_the_same_writer_replaces_folders_and_objects() {
 }
 
 #[tokio::test]
-async fn what_is_appended_stands_beside_what_is_there_and_goes_with_it() {
+async fn append_keeps_existing_files_and_overwrite_removes_appended_ones() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("out");
     std::fs::create_dir(&to).unwrap();
     std::fs::write(to.join("somebodys.parquet"), "x").unwrap();
-    write_to(folder.path(), &target(&to, Mode::Append, "a", "1"), "one", 2).await.unwrap();
-    write_to(folder.path(), &target(&to, Mode::Append, "b", "2"), "two", 1).await.unwrap();
+    write_to(folder.path(), &target(&to, WriteMode::Append, "a", "1"), "one", 2).await.unwrap();
+    write_to(folder.path(), &target(&to, WriteMode::Append, "b", "2"), "two", 1).await.unwrap();
     let names: Vec<String> = rows(&to).into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["part-1-00000.parquet", "part-1-00001.parquet", "part-2-00000.parquet", "somebodys.parquet"]);
     assert!(!to.join("_temporary").exists());
     // An output with several owners cannot be overwritten, but one with a single owner can.
-    assert!(write_to(folder.path(), &target(&to, Mode::Overwrite, "a", "3"), "no", 1).await.is_err());
+    assert!(write_to(folder.path(), &target(&to, WriteMode::Overwrite, "a", "3"), "no", 1).await.is_err());
     let own = folder.path().join("own");
     for token in ["1", "2"] {
-        write_to(folder.path(), &target(&own, Mode::Append, "a", token), "old", 1).await.unwrap();
+        write_to(folder.path(), &target(&own, WriteMode::Append, "a", token), "old", 1).await.unwrap();
     }
-    let all = target(&own, Mode::Overwrite, "a", "3");
+    let all = target(&own, WriteMode::Overwrite, "a", "3");
     write(&all, objects(folder.path(), &all).await.unwrap(), "new", 1).await.unwrap();
     assert_eq!(rows(&own), [("part-00000.parquet".to_owned(), "new".to_owned())]);
 }
 
 /// If a run is killed at any point after writing its commit plan, the next run completes the commit.
 #[tokio::test]
-async fn what_was_decided_is_done_by_whoever_comes_next() {
-    for gone in 0..3 {
+async fn next_run_completes_an_interrupted_commit() {
+    for moved in 0..3 {
         let folder = tempfile::tempdir().unwrap();
         let to = folder.path().join("out");
-        let first = target(&to, Mode::Append, "a", "1");
+        let first = target(&to, WriteMode::Append, "a", "1");
         write_to(folder.path(), &first, "one", 3).await.unwrap();
         // Recreate the state in which only the first `moved` files have been committed.
         let staging = to.join("_temporary/1");
         std::fs::create_dir_all(&staging).unwrap();
         for (i, (name, _)) in rows(&to).into_iter().enumerate() {
-            if i >= gone {
+            if i >= moved {
                 std::fs::rename(to.join(&name), staging.join(name.replace("part-1-", "part-"))).unwrap();
             }
         }
-        let marker: Marker = serde_json::from_slice(&std::fs::read(to.join("_sheaf-1.json")).unwrap()).unwrap();
+        let marker: OutputMarker = serde_json::from_slice(&std::fs::read(to.join("_sheaf-1.json")).unwrap()).unwrap();
         std::fs::remove_file(to.join("_sheaf-1.json")).unwrap();
         let moves: Vec<_> = marker.files.iter().map(|name| (name.replace("part-1-", "part-"), name)).collect();
         let note = serde_json::json!({"marker": "_sheaf-1.json", "written": marker, "moves": moves, "replaced": []});
         std::fs::write(staging.join("commit.json"), note.to_string()).unwrap();
-        if gone == 1 {
-            assert_eq!(first.written(&stores(folder.path())).await.unwrap().unwrap().1, 3, "the resumed run completes its own commit");
+        if moved == 1 {
+            assert_eq!(
+                first.find_committed(&stores(folder.path())).await.unwrap().unwrap().1,
+                3,
+                "the resumed run completes its own commit"
+            );
         } else {
-            write_to(folder.path(), &target(&to, Mode::Append, "b", "2"), "two", 1).await.unwrap();
+            write_to(folder.path(), &target(&to, WriteMode::Append, "b", "2"), "two", 1).await.unwrap();
         }
         let found = rows(&to).into_iter().filter(|(_, text)| text == "one").count();
-        assert_eq!((found, to.join("_temporary").exists()), (3, false), "{gone} files had been moved");
+        assert_eq!((found, to.join("_temporary").exists()), (3, false), "{moved} files had been moved");
     }
 }
 
 /// A partially committed output still belongs to its owner, and to no one else.
 #[tokio::test]
-async fn what_is_half_there_can_be_replaced_by_its_writer() {
+async fn owner_can_overwrite_a_partial_commit() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("out");
     let staging = to.join("_temporary/1");
@@ -157,18 +161,22 @@ async fn what_is_half_there_can_be_replaced_by_its_writer() {
     let note = serde_json::json!({"marker": "_sheaf.json", "written": written, "moves": moves, "replaced": []});
     std::fs::write(staging.join("commit.json"), note.to_string()).unwrap();
     assert!(
-        objects(folder.path(), &target(&to, Mode::Overwrite, "b", "2")).await.unwrap_err().message.contains("written by `a`")
+        objects(folder.path(), &target(&to, WriteMode::Overwrite, "b", "2"))
+            .await
+            .unwrap_err()
+            .message
+            .contains("written by `a`")
     );
-    let next = target(&to, Mode::Overwrite, "a", "2");
+    let next = target(&to, WriteMode::Overwrite, "a", "2");
     write(&next, objects(folder.path(), &next).await.unwrap(), "two", 1).await.unwrap();
     assert_eq!(rows(&to), [("part-00000.parquet".to_owned(), "two".to_owned())]);
 }
 
 #[tokio::test]
-async fn a_delta_table_is_made_where_a_killed_run_has_left_its_files() {
+async fn delta_table_can_be_created_over_the_files_of_a_killed_run() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("out");
-    let table = Target { format: Some(Format::Delta), ..target(&to, Mode::Overwrite, "a", "1") };
+    let table = OutputTarget { format: Some(TableFormat::Delta), ..target(&to, WriteMode::Overwrite, "a", "1") };
     std::fs::create_dir_all(to.join("run-1")).unwrap();
     std::fs::write(to.join("run-1/part-00000.parquet"), "half").unwrap();
     assert!(table.open(&stores(folder.path())).await.is_ok());
@@ -180,7 +188,8 @@ async fn a_delta_table_is_made_where_a_killed_run_has_left_its_files() {
 async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed() {
     let folder = tempfile::tempdir().unwrap();
     let stores = stores(folder.path());
-    let table = Target { format: Some(Format::Delta), ..target(&folder.path().join("out"), Mode::Append, "a", "1") };
+    let table =
+        OutputTarget { format: Some(TableFormat::Delta), ..target(&folder.path().join("out"), WriteMode::Append, "a", "1") };
     let (former, mut successor) = (table.open(&stores).await.unwrap(), table.open(&stores).await.unwrap());
     let rows = RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
     let layout = successor.plan_layout(rows.schema()).await.unwrap().unwrap();
@@ -196,13 +205,13 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     assert!(file.exists());
 
     // A file that a worker wrote to its own local disk must not be committed.
-    let mut next = Target { token: "2".into(), ..table }.open(&stores).await.unwrap();
+    let mut next = OutputTarget { token: "2".into(), ..table }.open(&stores).await.unwrap();
     next.plan_layout(rows.schema()).await.unwrap();
     assert!(next.commit(vec![staged]).await.unwrap_err().message.contains("run-2/part-00000.parquet not found"));
 }
 
 #[tokio::test]
-async fn only_folders_below_the_allowed_ones_are_written() {
+async fn output_must_be_inside_an_allowed_root() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("root");
     std::fs::create_dir(&root).unwrap();
@@ -214,20 +223,20 @@ async fn only_folders_below_the_allowed_ones_are_written() {
         "file:///etc/out".into(),
         "out".into(),
         "s3://other/out".into(),
-        "http://169.254.169.254/".into(),
+        "http://metadata.invalid/".into(),
         here("link/out"),
         here("../out"),
         here("..%2fout"),
         "/".into(),
     ];
     for to in outside {
-        for mode in [Mode::Overwrite, Mode::Append] {
+        for mode in [WriteMode::Overwrite, WriteMode::Append] {
             let target = target(&to, mode, "a", "t");
             assert!(target.check(&stores).await.is_err(), "{}", to.display());
             assert!(target.open(&stores).await.is_err(), "{}", to.display());
         }
     }
-    assert!(target(&here(""), Mode::Overwrite, "a", "t").check(&stores).await.is_err(), "the root itself is not replaced");
-    assert!(target(&here("new/out/"), Mode::Overwrite, "a", "t").check(&stores).await.is_ok());
+    assert!(target(&here(""), WriteMode::Overwrite, "a", "t").check(&stores).await.is_err(), "the root itself is not replaced");
+    assert!(target(&here("new/out/"), WriteMode::Overwrite, "a", "t").check(&stores).await.is_ok());
     assert_eq!(std::fs::read_dir(&root).unwrap().count(), 1, "a check must not create anything");
 }

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Registry, RegistryError};
+use super::{ModelRegistry, RegistryError};
 use crate::versioned::VersionedRecord;
 
 /// Number of recent changes that a job searches for its own change when it resumes after a crash.
-const RECENT: u32 = 16;
+const LOOKBACK: u32 = 16;
 
 /// The author of an alias change and the reason for it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Reason {
+pub struct AliasChangeReason {
     /// The operating system user, or the name of a job.
     pub by: String,
     /// The reason, as free text.
@@ -32,7 +32,7 @@ pub struct Reason {
 
 /// One entry in the history of a model's aliases.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Change {
+pub struct AliasChange {
     /// The name of the alias.
     pub alias: String,
     /// The new version.
@@ -43,20 +43,20 @@ pub struct Change {
     pub at: String,
     /// The author and the reason.
     #[serde(flatten)]
-    pub reason: Reason,
+    pub reason: AliasChangeReason,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Aliases {
+struct AliasFile {
     /// The change that produced this file. Its key is not a valid alias name. Files from older releases do not have it.
     #[serde(rename = "@change", default)]
-    change: Option<VersionedRecord<Change>>,
+    change: Option<VersionedRecord<AliasChange>>,
     #[serde(flatten)]
     all: BTreeMap<String, u32>,
 }
 
 /// Returns the versions that successive rollbacks of `alias` restore, as a stack whose last element is restored first.
-pub fn before(history: &[Change], alias: &str) -> Vec<u32> {
+pub fn rollback_stack(history: &[AliasChange], alias: &str) -> Vec<u32> {
     let mut stack = Vec::new();
     for change in history.iter().filter(|change| change.alias == alias) {
         match stack.iter().rposition(|version| *version == change.version).filter(|_| change.reason.rollback) {
@@ -67,30 +67,36 @@ pub fn before(history: &[Change], alias: &str) -> Vec<u32> {
     stack
 }
 
-impl Registry {
+impl ModelRegistry {
     /// Points an alias to a version. A job's update is applied at most once.
     ///
     /// Returns `false` if the precondition [`AliasChangeReason::instead_of`] does not hold.
-    pub async fn set_alias(&self, name: &str, alias: &str, version: u32, reason: &Reason) -> Result<bool, RegistryError> {
+    pub async fn set_alias(
+        &self,
+        name: &str,
+        alias: &str,
+        version: u32,
+        reason: &AliasChangeReason,
+    ) -> Result<bool, RegistryError> {
         loop {
             let number = self.last_change(name).await?;
             let mut all = self.aliases_at(name, number).await?.all;
             let before = all.insert(alias.to_owned(), version);
-            let is_own = |change: &Change| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
-            if before == Some(version) || self.changes(name, number.saturating_sub(RECENT), number).await?.iter().any(is_own) {
+            let is_own = |change: &AliasChange| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
+            if before == Some(version) || self.changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_own) {
                 return Ok(true);
             }
             if reason.instead_of.is_some_and(|expected| expected != before) {
                 return Ok(false);
             }
-            let change = Some(VersionedRecord::new(Change {
+            let change = Some(VersionedRecord::new(AliasChange {
                 alias: alias.to_owned(),
                 version,
                 before,
-                at: crate::written_time(crate::now_ns()),
+                at: crate::format_rfc3339(crate::now_ns()),
                 reason: reason.clone(),
             }));
-            if self.shelf.create(&file(name, number + 1), &Aliases { change, all }).await? {
+            if self.store.create(&alias_file(name, number + 1), &AliasFile { change, all }).await? {
                 return Ok(true);
             }
         }
@@ -102,11 +108,11 @@ impl Registry {
     }
 
     /// Returns the alias changes of a model, oldest first.
-    pub async fn history(&self, name: &str) -> Result<Vec<Change>, RegistryError> {
+    pub async fn history(&self, name: &str) -> Result<Vec<AliasChange>, RegistryError> {
         self.changes(name, 0, self.last_change(name).await?).await
     }
 
-    async fn changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<Change>, RegistryError> {
+    async fn changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<AliasChange>, RegistryError> {
         let mut changes = Vec::new();
         for number in after + 1..=last {
             changes.extend(self.aliases_at(name, number).await?.change.map(|change| change.record));
@@ -115,18 +121,18 @@ impl Registry {
     }
 
     async fn last_change(&self, name: &str) -> Result<u32, RegistryError> {
-        Ok(self.shelf.numbered(&format!("models/{name}"), "aliases-").await?.pop().unwrap_or(0))
+        Ok(self.store.list_numbers(&format!("models/{name}"), "aliases-").await?.pop().unwrap_or(0))
     }
 
-    async fn aliases_at(&self, name: &str, number: u32) -> Result<Aliases, RegistryError> {
+    async fn aliases_at(&self, name: &str, number: u32) -> Result<AliasFile, RegistryError> {
         // The first release's file has no version, and any of its keys may be an alias.
-        let file = file(name, number);
-        let aliases = if number == 0 { self.shelf.read(&file).await? } else { self.shelf.read_versioned(&file).await? };
+        let file = alias_file(name, number);
+        let aliases = if number == 0 { self.store.read(&file).await? } else { self.store.read_versioned(&file).await? };
         Ok(aliases.unwrap_or_default())
     }
 }
 
 /// Returns the path of an alias file. Number 0 is the single file that the first release overwrote on every change.
-fn file(name: &str, number: u32) -> String {
+fn alias_file(name: &str, number: u32) -> String {
     if number == 0 { format!("models/{name}/aliases.json") } else { format!("models/{name}/aliases-{number:06}.json") }
 }

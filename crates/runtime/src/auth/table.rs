@@ -1,70 +1,70 @@
 //! Access control table: the roles that may call each gRPC method. Unlisted methods are denied to every caller.
 
-use crate::role::Role::{self, Client, Coordinator, Worker};
+use crate::role::PeerRole::{self, Client, Coordinator, Worker};
 
 /// The callers that may use a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum MethodAccess {
     /// Any caller, even without a certificate. The method checks its own credentials.
     Open,
     /// Callers with one of these roles.
-    Roles(&'static [Role]),
+    Roles(&'static [PeerRole]),
 }
 
 /// The access rule of every method, by gRPC path.
-const TABLE: &[(&str, Access)] = &[
-    ("/sheaf.v1.JobService/SubmitJob", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/WatchJob", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/GetJob", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/ListJobs", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/CancelJob", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/RetryJob", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/GetJobLog", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/GetCluster", Access::Roles(&[Client])),
-    ("/sheaf.v1.JobService/DrainWorker", Access::Roles(&[Client])),
-    ("/sheaf.v1.QueryService/RunQuery", Access::Roles(&[Client])),
-    ("/sheaf.v1.TriggerService/PutTrigger", Access::Roles(&[Client])),
-    ("/sheaf.v1.TriggerService/ListTriggers", Access::Roles(&[Client])),
-    ("/sheaf.v1.TriggerService/RemoveTrigger", Access::Roles(&[Client])),
-    ("/sheaf.v1.WorkerService/JoinCluster", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/FetchDocument", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/FetchMessage", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/FetchChapters", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/PushBlocks", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/FollowQueries", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/LeaveQueries", Access::Roles(&[Worker])),
-    ("/sheaf.v1.WorkerService/InferSchemas", Access::Roles(&[Worker])),
-    ("/sheaf.v1.PeerService/FetchPartials", Access::Roles(&[Worker])),
-    ("/sheaf.v1.PeerService/RelayPiece", Access::Roles(&[Worker])),
+const TABLE: &[(&str, MethodAccess)] = &[
+    ("/sheaf.v1.JobService/SubmitJob", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/WatchJob", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/GetJob", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/ListJobs", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/CancelJob", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/RetryJob", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/GetJobLog", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/GetCluster", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.JobService/DrainWorker", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.QueryService/RunQuery", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.TriggerService/PutTrigger", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.TriggerService/ListTriggers", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.TriggerService/RemoveTrigger", MethodAccess::Roles(&[Client])),
+    ("/sheaf.v1.WorkerService/JoinCluster", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/FetchDocument", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/FetchMessage", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/FetchChapters", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/PushBlocks", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/FollowQueries", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/LeaveQueries", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.WorkerService/InferSchemas", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.PeerService/FetchPartials", MethodAccess::Roles(&[Worker])),
+    ("/sheaf.v1.PeerService/RelayPiece", MethodAccess::Roles(&[Worker])),
     // Only these Ballista and Arrow Flight methods are exposed: polling the coordinator for tasks, and fetching shuffle
     // data from workers.
-    ("/ballista.protobuf.SchedulerGrpc/PollWork", Access::Roles(&[Worker])),
-    ("/arrow.flight.protocol.FlightService/DoGet", Access::Roles(&[Worker, Coordinator])),
-    ("/arrow.flight.protocol.FlightService/DoAction", Access::Roles(&[Worker, Coordinator])),
+    ("/ballista.protobuf.SchedulerGrpc/PollWork", MethodAccess::Roles(&[Worker])),
+    ("/arrow.flight.protocol.FlightService/DoGet", MethodAccess::Roles(&[Worker, Coordinator])),
+    ("/arrow.flight.protocol.FlightService/DoAction", MethodAccess::Roles(&[Worker, Coordinator])),
     // This method verifies a join token instead.
-    ("/sheaf.v1.NodeService/EnrollNode", Access::Open),
-    ("/sheaf.v1.NodeService/RenewCertificate", Access::Roles(&[Worker])),
-    ("/grpc.health.v1.Health/Check", Access::Roles(&[Client, Worker, Coordinator])),
-    ("/grpc.health.v1.Health/Watch", Access::Roles(&[Client, Worker, Coordinator])),
+    ("/sheaf.v1.NodeService/EnrollNode", MethodAccess::Open),
+    ("/sheaf.v1.NodeService/RenewCertificate", MethodAccess::Roles(&[Worker])),
+    ("/grpc.health.v1.Health/Check", MethodAccess::Roles(&[Client, Worker, Coordinator])),
+    ("/grpc.health.v1.Health/Watch", MethodAccess::Roles(&[Client, Worker, Coordinator])),
 ];
 
 /// The methods of `grpc.health.v1`, which is not one of Sheaf's own `.proto` files.
 pub const HEALTH_METHODS: &[&str] = &["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
 /// The Ballista and Arrow Flight methods that the table lists.
-pub const ENGINE_METHODS: &[&str] = &[
+pub const BALLISTA_METHODS: &[&str] = &[
     "/ballista.protobuf.SchedulerGrpc/PollWork",
     "/arrow.flight.protocol.FlightService/DoGet",
     "/arrow.flight.protocol.FlightService/DoAction",
 ];
 
 /// Returns the access rule for a gRPC path, or `None` if nobody may call it.
-pub fn allowed(path: &str) -> Option<Access> {
+pub fn find_access(path: &str) -> Option<MethodAccess> {
     TABLE.iter().find(|(method, _)| *method == path).map(|(_, access)| *access)
 }
 
 /// Returns the paths of all methods in the table.
-pub fn listed() -> impl Iterator<Item = &'static str> {
+pub fn listed_methods() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|(method, _)| *method)
 }
 
@@ -74,18 +74,18 @@ mod tests {
 
     #[test]
     fn the_table_has_every_method_once_and_no_other() {
-        let mut ours: Vec<&str> = sheaf_proto::METHODS.iter().chain(HEALTH_METHODS).chain(ENGINE_METHODS).copied().collect();
-        let mut table: Vec<&str> = listed().collect();
+        let mut ours: Vec<&str> = sheaf_proto::METHODS.iter().chain(HEALTH_METHODS).chain(BALLISTA_METHODS).copied().collect();
+        let mut table: Vec<&str> = listed_methods().collect();
         ours.sort_unstable();
         table.sort_unstable();
         assert_eq!(table, ours, "every method needs one entry in the table, and every entry a method");
     }
 
     #[test]
-    fn only_enrolling_is_open() {
-        let open: Vec<&str> = listed().filter(|m| allowed(m) == Some(Access::Open)).collect();
+    fn only_enrollment_is_unauthenticated() {
+        let open: Vec<&str> = listed_methods().filter(|m| find_access(m) == Some(MethodAccess::Open)).collect();
         assert_eq!(open, ["/sheaf.v1.NodeService/EnrollNode"]);
-        assert_eq!(allowed("/sheaf.v1.JobService/Submitjob"), None);
-        assert_eq!(allowed(""), None);
+        assert_eq!(find_access("/sheaf.v1.JobService/Submitjob"), None);
+        assert_eq!(find_access(""), None);
     }
 }

@@ -15,9 +15,9 @@ use tokio_rustls::TlsConnector;
 use tonic::codegen::http::uri::Authority;
 
 use super::ConnectError;
-use super::wire::Wire;
-use crate::role::Role;
-use crate::tls::{Leaf, TlsFiles, client_config, joining_config, peer_config};
+use super::transport::TransportStream;
+use crate::role::PeerRole;
+use crate::tls::{CertificateInfo, TlsFiles, client_config, joining_config, peer_config};
 
 /// The TCP connect timeout for each address that a host name resolves to.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,13 +25,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens connections to one address.
-pub struct Dialer {
+pub struct TransportDialer {
     authority: Authority,
     port: u16,
-    how: How,
+    mode: DialMode,
 }
 
-enum How {
+enum DialMode {
     /// No encryption. Only allowed on loopback.
     Plain,
     /// TLS to a worker, whose certificate need not name its host.
@@ -42,38 +42,38 @@ enum How {
     Joining(Arc<ClientConfig>),
 }
 
-impl Dialer {
+impl TransportDialer {
     /// Creates a dialer without TLS, which only connects to loopback addresses.
     pub fn plain(address: &str) -> Result<Self, ConnectError> {
-        Self::new(address, How::Plain)
+        Self::new(address, DialMode::Plain)
     }
 
     /// Creates a dialer that connects to a coordinator with mutual TLS.
     pub fn tls(address: &str, files: &TlsFiles) -> Result<Self, ConnectError> {
         // Validate the files now, so that a problem with them is not reported as a network error.
         client_config(files)?;
-        Self::new(address, How::Tls(files.clone()))
+        Self::new(address, DialMode::Tls(files.clone()))
     }
 
     /// Creates a dialer that connects to a worker with mutual TLS.
     pub fn peer(address: &str, files: &TlsFiles) -> Result<Self, ConnectError> {
         peer_config(files)?;
-        Self::new(address, How::Peer(files.clone()))
+        Self::new(address, DialMode::Peer(files.clone()))
     }
 
     /// Creates a dialer that trusts the certificate authority with this fingerprint.
     pub fn joining(address: &str, fingerprint: &str) -> Result<Self, ConnectError> {
-        Self::new(address, How::Joining(Arc::new(joining_config(fingerprint)?)))
+        Self::new(address, DialMode::Joining(Arc::new(joining_config(fingerprint)?)))
     }
 
-    fn new(address: &str, how: How) -> Result<Self, ConnectError> {
-        let wrong = || ConnectError::Address(address.to_owned());
-        let authority: Authority = address.parse().map_err(|_| wrong())?;
-        let port = authority.port_u16().filter(|port| *port > 0).ok_or_else(wrong)?;
+    fn new(address: &str, how: DialMode) -> Result<Self, ConnectError> {
+        let invalid = || ConnectError::Address(address.to_owned());
+        let authority: Authority = address.parse().map_err(|_| invalid())?;
+        let port = authority.port_u16().filter(|port| *port > 0).ok_or_else(invalid)?;
         if authority.host().is_empty() || authority.as_str().contains('@') {
-            return Err(wrong());
+            return Err(invalid());
         }
-        Ok(Self { authority, port, how })
+        Ok(Self { authority, port, mode: how })
     }
 
     /// Returns the address as `HOST:PORT`.
@@ -86,11 +86,11 @@ impl Dialer {
     }
 
     /// Opens a connection.
-    pub async fn dial(&self) -> Result<TokioIo<Wire>, ConnectError> {
-        let stream = self.reach().await?;
-        let shaking = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake(stream));
-        let wire = shaking.await.map_err(|_| {
-            let hint = if matches!(self.how, How::Plain) { "; check whether it requires TLS" } else { "" };
+    pub async fn dial(&self) -> Result<TokioIo<TransportStream>, ConnectError> {
+        let stream = self.connect_tcp().await?;
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.perform_handshake(stream));
+        let wire = handshake.await.map_err(|_| {
+            let hint = if matches!(self.mode, DialMode::Plain) { "; check whether it requires TLS" } else { "" };
             let seconds = HANDSHAKE_TIMEOUT.as_secs();
             self.unreachable(format!("it accepted the connection but sent nothing for {seconds} s{hint}"))
         })?;
@@ -98,11 +98,11 @@ impl Dialer {
     }
 
     /// Tries each address of the host in turn, and returns the first TCP connection that succeeds.
-    async fn reach(&self) -> Result<TcpStream, ConnectError> {
+    async fn connect_tcp(&self) -> Result<TcpStream, ConnectError> {
         let addresses = tokio::net::lookup_host((self.host(), self.port)).await.map_err(|e| self.unreachable(e.to_string()))?;
-        let mut last = format!("`{}` resolves to no address", self.host());
+        let mut last_error = format!("`{}` resolves to no address", self.host());
         for address in addresses {
-            if matches!(self.how, How::Plain) && !address.ip().is_loopback() {
+            if matches!(self.mode, DialMode::Plain) && !address.ip().is_loopback() {
                 return Err(self.not_loopback(address.ip()));
             }
             match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
@@ -110,49 +110,51 @@ impl Dialer {
                     stream.set_nodelay(true).map_err(|e| self.unreachable(e.to_string()))?;
                     return Ok(stream);
                 }
-                Ok(Err(error)) => last = error.to_string(),
-                Err(_) => last = format!("timed out after {} s", CONNECT_TIMEOUT.as_secs()),
+                Ok(Err(error)) => last_error = error.to_string(),
+                Err(_) => last_error = format!("timed out after {} s", CONNECT_TIMEOUT.as_secs()),
             }
         }
-        Err(self.unreachable(last))
+        Err(self.unreachable(last_error))
     }
 
     /// Performs the TLS handshake, if any, checks the server's role, and waits for its first bytes.
-    async fn shake(&self, stream: TcpStream) -> Result<Wire, ConnectError> {
-        let config = match &self.how {
-            How::Plain => return self.first_word(Wire::plain(stream)).await,
-            How::Tls(files) => Arc::new(client_config(files)?),
-            How::Peer(files) => Arc::new(peer_config(files)?),
-            How::Joining(config) => Arc::clone(config),
+    async fn perform_handshake(&self, stream: TcpStream) -> Result<TransportStream, ConnectError> {
+        let config = match &self.mode {
+            DialMode::Plain => return self.wait_for_server(TransportStream::plain(stream)).await,
+            DialMode::Tls(files) => Arc::new(client_config(files)?),
+            DialMode::Peer(files) => Arc::new(peer_config(files)?),
+            DialMode::Joining(config) => Arc::clone(config),
         };
         let name = ServerName::try_from(self.host().to_owned()).map_err(|_| ConnectError::Address(self.address().to_owned()))?;
-        let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|e| self.broken(&e))?;
+        let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|e| self.classify_handshake_error(&e))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let leaf = certificate.map(Leaf::read).transpose().map_err(|reason| self.untrusted(reason))?;
-        let wanted = if matches!(self.how, How::Peer(_)) { Role::Worker } else { Role::Coordinator };
-        if leaf.as_ref().and_then(|leaf| leaf.role) != Some(wanted) {
+        let leaf = certificate.map(CertificateInfo::read).transpose().map_err(|reason| self.untrusted(reason))?;
+        let expected_role = if matches!(self.mode, DialMode::Peer(_)) { PeerRole::Worker } else { PeerRole::Coordinator };
+        if leaf.as_ref().and_then(|leaf| leaf.role) != Some(expected_role) {
             let name = leaf.map_or_else(|| "none".to_owned(), |leaf| format!("`{}`", leaf.name));
-            return Err(self.untrusted(format!("its certificate ({name}) is not for the role {wanted}")));
+            return Err(self.untrusted(format!("its certificate ({name}) is not for the role {expected_role}")));
         }
-        self.first_word(Wire::tls(stream)).await
+        self.wait_for_server(TransportStream::tls(stream)).await
     }
 
-    async fn first_word(&self, mut wire: Wire) -> Result<Wire, ConnectError> {
-        wire.wait_for_first().await.map_err(|e| self.broken(&e))?;
+    async fn wait_for_server(&self, mut wire: TransportStream) -> Result<TransportStream, ConnectError> {
+        wire.wait_for_first_bytes().await.map_err(|e| self.classify_handshake_error(&e))?;
         Ok(wire)
     }
 
     /// Converts an I/O error during the handshake to a [`ConnectError`].
-    fn broken(&self, error: &std::io::Error) -> ConnectError {
+    fn classify_handshake_error(&self, error: &std::io::Error) -> ConnectError {
         let Some(tls) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()) else {
             return self.unreachable(match error.kind() {
-                std::io::ErrorKind::UnexpectedEof => "it closed the connection immediately; check that both sides use TLS or that neither does".to_owned(),
+                std::io::ErrorKind::UnexpectedEof => {
+                    "it closed the connection immediately; check that both sides use TLS or that neither does".to_owned()
+                }
                 _ => error.to_string(),
             });
         };
         match tls {
             Error::InvalidCertificate(reason) => self.untrusted(format!("its certificate is invalid ({reason})")),
-            Error::AlertReceived(alert) => self.refused(advice(*alert)),
+            Error::AlertReceived(alert) => self.refused(describe_alert(*alert)),
             Error::InvalidMessage(_) => self.unreachable(format!("it does not use TLS ({tls})")),
             other => self.unreachable(other.to_string()),
         }
@@ -176,7 +178,7 @@ impl Dialer {
 }
 
 /// Returns an explanation of a TLS alert from the server.
-fn advice(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError | AlertDescription::BadCertificate => {
             "the client certificate was not issued by the cluster's certificate authority".to_owned()

@@ -11,17 +11,17 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use sheaf_proto::v1::node_service_client::NodeServiceClient;
 use sheaf_proto::v1::{EnrollNodeRequest, RenewCertificateRequest};
-use sheaf_records::exit::Exit;
-use sheaf_records::retry::Backoff;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::retry::ExponentialBackoff;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::connect::{Channel, ConnectError, Target, Trust, connect_to_join};
-use crate::pki::authority::BACKDATED;
-use crate::pki::store::folder;
-use crate::pki::{PkiError, Token, TokenError, unix_now, write_over};
-use crate::role::Role;
-use crate::tls::{Leaf, TlsError, TlsFiles, certificates, fingerprint};
+use crate::connect::{ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect_to_join};
+use crate::pki::authority::BACKDATE_SECONDS;
+use crate::pki::store::create_private_dir;
+use crate::pki::{JoinToken, PkiError, TokenError, unix_now, write_atomically};
+use crate::role::PeerRole;
+use crate::tls::{CertificateInfo, TlsError, TlsFiles, fingerprint, read_pem_certificates};
 
 /// The key and the certificate share one file, so that a renewal replaces both atomically.
 const NODE_FILE: &str = "node.pem";
@@ -30,9 +30,9 @@ const CA_FILE: &str = "ca.pem";
 /// The maximum age of a certificate before it is renewed, in seconds.
 const DAY: i64 = 86_400;
 /// The maximum time to sleep between checks of the wall clock, because the machine may be suspended in the meantime.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The delay after a failed renewal. A tenth of the certificate's remaining lifetime is used if that is shorter.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// An error while enrolling a node.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -68,21 +68,21 @@ pub enum JoinError {
 
 impl JoinError {
     /// Returns whether a later attempt may succeed.
-    pub fn retry(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Connect(error) => error.retry(),
+            Self::Connect(error) => error.is_retryable(),
             Self::Refused { retry, .. } => *retry,
             Self::Token(_) | Self::State(_) | Self::TokenFile { .. } => false,
         }
     }
 
     /// Returns the process exit code for this error.
-    pub fn exit(&self) -> Exit {
+    pub fn exit(&self) -> ExitReason {
         match self {
             Self::Connect(error) => error.exit(),
-            Self::Refused { retry: true, .. } => Exit::Unreachable,
-            Self::Token(_) | Self::Refused { .. } => Exit::Denied,
-            Self::State(_) | Self::TokenFile { .. } => Exit::Usage,
+            Self::Refused { retry: true, .. } => ExitReason::Unreachable,
+            Self::Token(_) | Self::Refused { .. } => ExitReason::Denied,
+            Self::State(_) | Self::TokenFile { .. } => ExitReason::Usage,
         }
     }
 }
@@ -91,39 +91,39 @@ impl JoinError {
 ///
 /// A valid certificate in the `state` directory is reused. A restart therefore needs no new token, and a used token
 /// file can be deleted.
-pub async fn join(address: &str, token_file: &Path, name: &str, state: &Path) -> Result<Target, JoinError> {
+pub async fn join(address: &str, token_file: &Path, name: &str, state: &Path) -> Result<ConnectionTarget, JoinError> {
     let files = TlsFiles { ca: state.join(CA_FILE), certificate: state.join(NODE_FILE), key: state.join(NODE_FILE) };
     match std::fs::read_to_string(token_file) {
         Ok(text) => {
-            let token = Token::read(&text)?;
-            if !holds(&files, &token)? {
+            let token = JoinToken::read(&text)?;
+            if !has_valid_certificate(&files, &token)? {
                 enroll(address, &token, name, state, &files).await?;
             }
         }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && files.check(Role::Worker).is_ok() => {}
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && files.check(PeerRole::Worker).is_ok() => {}
         Err(error) => return Err(JoinError::TokenFile { path: token_file.to_owned(), reason: error.to_string() }),
     }
-    Ok(Target { address: address.to_owned(), trust: Trust::Tls(files) })
+    Ok(ConnectionTarget { address: address.to_owned(), trust: ClusterCredentials::Tls(files) })
 }
 
 /// Calls [`join`], retrying with backoff while the coordinator is unavailable, so that a worker can start before its
 /// coordinator. Stops retrying after `timeout`, if given.
-pub async fn join_patiently(
+pub async fn join_with_retry(
     address: &str,
     token_file: &Path,
     name: &str,
     state: &Path,
-    give_up_after: Option<Duration>,
-) -> Result<Target, JoinError> {
-    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    timeout: Option<Duration>,
+) -> Result<ConnectionTarget, JoinError> {
+    let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let began = Instant::now();
     loop {
         match join(address, token_file, name, state).await {
-            Err(error) if error.retry() && give_up_after.is_none_or(|limit| began.elapsed() < limit) => {
+            Err(error) if error.is_retryable() && timeout.is_none_or(|limit| began.elapsed() < limit) => {
                 if backoff.tries() == 0 {
                     warn!(%error, "not enrolled yet; trying again");
                 }
-                tokio::time::sleep(backoff.pause()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
             result => return result,
         }
@@ -131,11 +131,11 @@ pub async fn join_patiently(
 }
 
 /// Returns whether the stored certificate exists, is valid, and belongs to the token's cluster.
-fn holds(files: &TlsFiles, token: &Token) -> Result<bool, JoinError> {
+fn has_valid_certificate(files: &TlsFiles, token: &JoinToken) -> Result<bool, JoinError> {
     if !files.certificate.exists() || !files.ca.exists() {
         return Ok(false);
     }
-    if !certificates("CA certificate", &files.ca)
+    if !read_pem_certificates("CA certificate", &files.ca)
         .map_err(PkiError::from)?
         .iter()
         .any(|c| fingerprint(c) == token.authority())
@@ -153,20 +153,20 @@ fn holds(files: &TlsFiles, token: &Token) -> Result<bool, JoinError> {
     }
 }
 
-async fn enroll(address: &str, token: &Token, name: &str, state: &Path, files: &TlsFiles) -> Result<(), JoinError> {
-    folder(state)?;
+async fn enroll(address: &str, token: &JoinToken, name: &str, state: &Path, files: &TlsFiles) -> Result<(), JoinError> {
+    create_private_dir(state)?;
     let channel = connect_to_join(address, token.authority()).await?;
     let (key, request) = new_key()?;
     let request = EnrollNodeRequest { token: token.expose().to_owned(), request, name: name.to_owned() };
     let refused = |reason: String, retry| JoinError::Refused { address: address.to_owned(), reason, retry };
-    let answer = NodeServiceClient::new(channel).enroll_node(request).await;
-    let answer = answer.map_err(|s| refused(s.message().to_owned(), s.code() == tonic::Code::Unavailable))?.into_inner();
-    let authority = answer.authority.as_bytes();
+    let response = NodeServiceClient::new(channel).enroll_node(request).await;
+    let response = response.map_err(|s| refused(s.message().to_owned(), s.code() == tonic::Code::Unavailable))?.into_inner();
+    let authority = response.authority.as_bytes();
     let pinned = CertificateDer::pem_slice_iter(authority).filter_map(Result::ok).any(|c| fingerprint(&c) == token.authority());
     if !pinned {
         return Err(refused("its certificate authority does not match the token".to_owned(), false));
     }
-    keep(files, &answer.authority, &answer.certificate, &key, token.role())?;
+    install_certificate(files, &response.authority, &response.certificate, &key, token.role())?;
     info!(name, "enrolled");
     Ok(())
 }
@@ -181,11 +181,17 @@ fn new_key() -> Result<(KeyPair, Vec<u8>), PkiError> {
 
 /// Stores a newly issued certificate. The new files are validated under temporary names before they replace the old
 /// ones.
-fn keep(files: &TlsFiles, authority: &str, certificate: &str, key: &KeyPair, role: Role) -> Result<Leaf, PkiError> {
+fn install_certificate(
+    files: &TlsFiles,
+    authority: &str,
+    certificate: &str,
+    key: &KeyPair,
+    role: PeerRole,
+) -> Result<CertificateInfo, PkiError> {
     let (node, ca) = (files.certificate.with_extension("candidate"), files.ca.with_extension("candidate"));
     let both = format!("{certificate}{}", key.serialize_pem());
-    write_over(&ca, 0o644, authority)?;
-    write_over(&node, 0o600, &both)?;
+    write_atomically(&ca, 0o644, authority)?;
+    write_atomically(&node, 0o600, &both)?;
     let candidate = TlsFiles { ca: ca.clone(), certificate: node.clone(), key: node.clone() };
     let leaf = candidate.check(role)?.leaf;
     for (from, to) in [(&ca, &files.ca), (&node, &files.certificate)] {
@@ -197,30 +203,30 @@ fn keep(files: &TlsFiles, authority: &str, certificate: &str, key: &KeyPair, rol
 /// Spawns a task that renews an enrolled node's certificate over `channel` until the handle is dropped.
 ///
 /// Returns `None` for a manually provisioned certificate, which is recognized by its key being in a separate file.
-pub(crate) fn keep_renewed(files: &TlsFiles, channel: Channel) -> Option<AbortOnDropHandle<()>> {
+pub(crate) fn spawn_renewal(files: &TlsFiles, channel: ClusterChannel) -> Option<AbortOnDropHandle<()>> {
     if files.certificate != files.key {
         return None;
     }
     let (files, client) = (files.clone(), NodeServiceClient::new(channel));
-    Some(AbortOnDropHandle::new(tokio::spawn(renew_for_ever(files, client))))
+    Some(AbortOnDropHandle::new(tokio::spawn(run_renewal_loop(files, client))))
 }
 
-async fn renew_for_ever(files: TlsFiles, mut client: NodeServiceClient<Channel>) {
+async fn run_renewal_loop(files: TlsFiles, mut client: NodeServiceClient<ClusterChannel>) {
     loop {
         let wait = match files.load() {
             Ok(material) => {
                 let now = unix_now();
-                let wait = due(&material.leaf, now);
+                let wait = time_until_renewal(&material.leaf, now);
                 if wait.is_zero() {
                     match renew(&files, &material.leaf, &mut client).await {
                         Ok(leaf) => {
                             info!(name = leaf.name, valid_s = leaf.not_after - now, "certificate renewed");
                             // Wait at least a second, so that a wrong clock cannot cause a busy loop.
-                            due(&leaf, now).max(Duration::from_secs(1))
+                            time_until_renewal(&leaf, now).max(Duration::from_secs(1))
                         }
                         Err(error) => {
                             warn!(%error, left_s = material.leaf.not_after - now, "the certificate could not be renewed; trying again");
-                            RETRY.min(Duration::from_secs((material.leaf.not_after - now).max(10) as u64 / 10))
+                            RETRY_DELAY.min(Duration::from_secs((material.leaf.not_after - now).max(10) as u64 / 10))
                         }
                     }
                 } else {
@@ -229,25 +235,29 @@ async fn renew_for_ever(files: TlsFiles, mut client: NodeServiceClient<Channel>)
             }
             Err(error) => {
                 warn!(%error, "the certificate could not be read; trying again");
-                RETRY
+                RETRY_DELAY
             }
         };
-        tokio::time::sleep(wait.min(LOOK_AGAIN)).await;
+        tokio::time::sleep(wait.min(MAX_SLEEP)).await;
     }
 }
 
-async fn renew(files: &TlsFiles, old: &Leaf, client: &mut NodeServiceClient<Channel>) -> Result<Leaf, String> {
+async fn renew(
+    files: &TlsFiles,
+    old: &CertificateInfo,
+    client: &mut NodeServiceClient<ClusterChannel>,
+) -> Result<CertificateInfo, String> {
     let (key, request) = new_key().map_err(|e| e.to_string())?;
-    let answer =
+    let response =
         client.renew_certificate(RenewCertificateRequest { request }).await.map_err(|s| s.message().to_owned())?.into_inner();
     let role = old.role.ok_or_else(|| format!("the certificate of `{}` has no role", old.name))?;
-    keep(files, &answer.authority, &answer.certificate, &key, role).map_err(|e| e.to_string())
+    install_certificate(files, &response.authority, &response.certificate, &key, role).map_err(|e| e.to_string())
 }
 
 /// Returns the time until renewal is due: after two thirds of the certificate's lifetime or after a day, whichever
 /// comes first.
-fn due(leaf: &Leaf, now: i64) -> Duration {
-    let issued = leaf.not_before + BACKDATED;
+fn time_until_renewal(leaf: &CertificateInfo, now: i64) -> Duration {
+    let issued = leaf.not_before + BACKDATE_SECONDS;
     let life = leaf.not_after - issued;
     let at = (leaf.not_after - life / 3).min(issued + DAY);
     Duration::from_secs(at.saturating_sub(now).max(0) as u64)
@@ -258,17 +268,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_renewed_after_a_day_or_two_thirds_of_its_life() {
-        let leaf = |life: i64| Leaf {
+    fn certificate_is_renewed_after_a_day_or_two_thirds_of_its_lifetime() {
+        let leaf = |life: i64| CertificateInfo {
             name: "w".into(),
             role: None,
             hosts: Vec::new(),
-            not_before: -BACKDATED,
+            not_before: -BACKDATE_SECONDS,
             not_after: life,
             serial: String::new(),
         };
-        assert_eq!(due(&leaf(14 * DAY), 400), Duration::from_secs(86_000));
-        assert_eq!(due(&leaf(900), 0), Duration::from_secs(600));
-        assert_eq!(due(&leaf(14 * DAY), 2 * DAY), Duration::ZERO);
+        assert_eq!(time_until_renewal(&leaf(14 * DAY), 400), Duration::from_secs(86_000));
+        assert_eq!(time_until_renewal(&leaf(900), 0), Duration::from_secs(600));
+        assert_eq!(time_until_renewal(&leaf(14 * DAY), 2 * DAY), Duration::ZERO);
     }
 }

@@ -14,11 +14,11 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
-use super::store::{folder, write_new};
+use super::store::{create_private_dir, write_new};
 use super::{PkiError, unix_now};
-use crate::role::Role;
+use crate::role::PeerRole;
 use crate::secret::{hex, random};
-use crate::tls::{Leaf, ROLE_URI, certificates, fingerprint, key};
+use crate::tls::{CertificateInfo, ROLE_URI, fingerprint, read_pem_certificates, read_private_key};
 
 /// The file name of the CA certificate.
 pub const CA_CERTIFICATE: &str = "ca.pem";
@@ -26,27 +26,27 @@ pub const CA_CERTIFICATE: &str = "ca.pem";
 pub const CA_KEY: &str = "ca.key";
 
 /// Certificates are backdated by this many seconds to tolerate clock skew.
-pub(crate) const BACKDATED: i64 = 300;
+pub(crate) const BACKDATE_SECONDS: i64 = 300;
 /// The maximum lifetime of an issued certificate.
-const MAX_LIFE: Duration = Duration::from_secs(825 * 86_400);
+const MAX_LIFETIME: Duration = Duration::from_secs(825 * 86_400);
 /// The maximum size of a signing request. Sheaf's own requests have about 250 bytes.
 const MAX_REQUEST_BYTES: usize = 4096;
 
 /// The content of a certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct CertificateSpec {
     /// The holder's role.
-    pub role: Role,
+    pub role: PeerRole,
     /// The holder's name, stored as the common name.
     pub name: String,
     /// The DNS names and IP addresses of the holder. A coordinator needs at least one.
     pub hosts: Vec<String>,
     /// The lifetime, starting now.
-    pub life: Duration,
+    pub lifetime: Duration,
 }
 
 /// A certificate and its private key, in PEM format.
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// The private key.
@@ -54,30 +54,30 @@ pub struct Issued {
 }
 
 /// A certificate authority with its private key loaded.
-pub struct Authority {
+pub struct CertificateAuthority {
     certificate: CertificateDer<'static>,
-    leaf: Leaf,
+    leaf: CertificateInfo,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Authority").field("name", &self.leaf.name).finish_non_exhaustive()
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA in `dir`. Fails if one already exists there.
-    pub fn init(dir: &Path, name: &str, life: Duration) -> Result<Self, PkiError> {
+    pub fn init(dir: &Path, name: &str, lifetime: Duration) -> Result<Self, PkiError> {
         check_name(name)?;
         let (key_path, path) = (dir.join(CA_KEY), dir.join(CA_CERTIFICATE));
         if let Some(path) = [&key_path, &path].into_iter().find(|p| p.exists()) {
             return Err(PkiError::Exists { path: path.clone() });
         }
-        folder(dir)?;
+        create_private_dir(dir)?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = blank(name, unix_now(), life)?;
+        let mut params = base_params(name, unix_now(), lifetime)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
@@ -88,22 +88,23 @@ impl Authority {
 
     /// Loads and validates the CA in `dir`.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
-        let not_ours = |reason: String| PkiError::NotOurs { path: dir.to_owned(), reason };
-        let mut found = certificates("CA certificate", &dir.join(CA_CERTIFICATE))?;
+        let invalid = |reason: String| PkiError::InvalidAuthority { path: dir.to_owned(), reason };
+        let mut found = read_pem_certificates("CA certificate", &dir.join(CA_CERTIFICATE))?;
         if found.len() != 1 {
-            return Err(not_ours(format!("{CA_CERTIFICATE} holds {} certificates instead of one", found.len())));
+            return Err(invalid(format!("{CA_CERTIFICATE} holds {} certificates instead of one", found.len())));
         }
         let certificate = found.remove(0);
-        let leaf = Leaf::read(&certificate).map_err(&not_ours)?;
-        let der = key(&dir.join(CA_KEY))?;
-        let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)
-            .map_err(|_| not_ours(format!("{CA_KEY} is not an ECDSA P-256 key; create a certificate authority with `sheaf pki init`")))?;
-        if public_key(&certificate).map_err(&not_ours)? != pair.der_bytes() {
-            return Err(not_ours(format!("{CA_KEY} does not belong to {CA_CERTIFICATE}")));
+        let leaf = CertificateInfo::read(&certificate).map_err(&invalid)?;
+        let der = read_private_key(&dir.join(CA_KEY))?;
+        let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(|_| {
+            invalid(format!("{CA_KEY} is not an ECDSA P-256 key; create a certificate authority with `sheaf pki init`"))
+        })?;
+        if public_key(&certificate).map_err(&invalid)? != pair.der_bytes() {
+            return Err(invalid(format!("{CA_KEY} does not belong to {CA_CERTIFICATE}")));
         }
         let now = unix_now();
         if now < leaf.not_before || now > leaf.not_after {
-            return Err(not_ours("its certificate has expired or is not valid yet; check this machine's clock".to_owned()));
+            return Err(invalid("its certificate has expired or is not valid yet; check this machine's clock".to_owned()));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, pair)?;
         let pem = pem(&certificate);
@@ -111,7 +112,7 @@ impl Authority {
     }
 
     /// Returns the parsed CA certificate.
-    pub fn leaf(&self) -> &Leaf {
+    pub fn leaf(&self) -> &CertificateInfo {
         &self.leaf
     }
 
@@ -126,15 +127,15 @@ impl Authority {
     }
 
     /// Generates a key and issues a certificate for it.
-    pub fn issue(&self, order: &Order) -> Result<Issued, PkiError> {
+    pub fn issue(&self, spec: &CertificateSpec) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = self.params(order, unix_now())?.signed_by(&key, &self.issuer)?;
-        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
+        let certificate = self.params(spec, unix_now())?.signed_by(&key, &self.issuer)?;
+        Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
     /// Issues a certificate for the public key in `request`. All other fields of the request are ignored.
-    pub fn sign(&self, request: &NodeRequest, order: &Order) -> Result<String, PkiError> {
-        Ok(self.params(order, unix_now())?.signed_by(&request.0.public_key, &self.issuer)?.pem())
+    pub fn sign(&self, request: &NodeRequest, spec: &CertificateSpec) -> Result<String, PkiError> {
+        Ok(self.params(spec, unix_now())?.signed_by(&request.0.public_key, &self.issuer)?.pem())
     }
 
     /// Signs bytes with the CA key. The caller must prefix them with a domain separator.
@@ -147,24 +148,29 @@ impl Authority {
         self.issuer.key().der_bytes()
     }
 
-    fn params(&self, order: &Order, now: i64) -> Result<CertificateParams, PkiError> {
-        check_name(&order.name)?;
-        if order.life > MAX_LIFE || order.life.is_zero() {
-            return Err(PkiError::Order(format!("a certificate is valid for up to {} days", MAX_LIFE.as_secs() / 86_400)));
+    fn params(&self, spec: &CertificateSpec, now: i64) -> Result<CertificateParams, PkiError> {
+        check_name(&spec.name)?;
+        if spec.lifetime > MAX_LIFETIME || spec.lifetime.is_zero() {
+            return Err(PkiError::InvalidRequest(format!(
+                "a certificate is valid for up to {} days",
+                MAX_LIFETIME.as_secs() / 86_400
+            )));
         }
-        if order.role == Role::Coordinator && order.hosts.is_empty() {
-            return Err(PkiError::Order("a coordinator's certificate needs at least one host name or address; give --host".to_owned()));
+        if spec.role == PeerRole::Coordinator && spec.hosts.is_empty() {
+            return Err(PkiError::InvalidRequest(
+                "a coordinator's certificate needs at least one host name or address; give --host".to_owned(),
+            ));
         }
         // A certificate must not outlive the CA.
-        let left = Duration::from_secs((self.leaf.not_after - now).max(0) as u64);
-        let mut params = blank(&order.name, now, order.life.min(left))?;
-        let role = format!("{ROLE_URI}{}", order.role);
-        params.subject_alt_names = order.hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
+        let remaining = Duration::from_secs((self.leaf.not_after - now).max(0) as u64);
+        let mut params = base_params(&spec.name, now, spec.lifetime.min(remaining))?;
+        let role = format!("{ROLE_URI}{}", spec.role);
+        params.subject_alt_names = spec.hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
         params.subject_alt_names.push(SanType::URI(role.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         // Workers also act as servers, for shuffle data and partials.
-        if order.role != Role::Client {
+        if spec.role != PeerRole::Client {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
@@ -180,12 +186,15 @@ impl NodeRequest {
     /// Parses a DER-encoded request and verifies its signature.
     pub fn read(bytes: &[u8]) -> Result<Self, PkiError> {
         if bytes.len() > MAX_REQUEST_BYTES {
-            return Err(PkiError::Order(format!("a signing request has at most {MAX_REQUEST_BYTES} bytes, not {}", bytes.len())));
+            return Err(PkiError::InvalidRequest(format!(
+                "a signing request has at most {MAX_REQUEST_BYTES} bytes, not {}",
+                bytes.len()
+            )));
         }
         let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(bytes))
-            .map_err(|e| PkiError::Order(format!("malformed signing request: {e}")))?;
+            .map_err(|e| PkiError::InvalidRequest(format!("malformed signing request: {e}")))?;
         if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
-            return Err(PkiError::Order("a node's key must be ECDSA P-256".to_owned()));
+            return Err(PkiError::InvalidRequest("a node's key must be ECDSA P-256".to_owned()));
         }
         Ok(Self(request))
     }
@@ -197,13 +206,13 @@ impl NodeRequest {
 }
 
 /// Returns certificate parameters with a subject, a validity period and a random serial number.
-fn blank(name: &str, now: i64, life: Duration) -> Result<CertificateParams, PkiError> {
+fn base_params(name: &str, now: i64, lifetime: Duration) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
     params.distinguished_name = subject;
-    params.not_before = moment(now - BACKDATED)?.to_datetime();
-    params.not_after = moment(now.saturating_add(i64::try_from(life.as_secs()).unwrap_or(i64::MAX)))?.to_datetime();
+    params.not_before = to_asn1_time(now - BACKDATE_SECONDS)?.to_datetime();
+    params.not_after = to_asn1_time(now.saturating_add(i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX)))?.to_datetime();
     let mut serial: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a serial number: {e}")))?;
     // Make the serial number positive and exactly 16 bytes long.
     serial[0] = serial[0] & 0x7f | 0x40;
@@ -211,8 +220,8 @@ fn blank(name: &str, now: i64, life: Duration) -> Result<CertificateParams, PkiE
     Ok(params)
 }
 
-fn moment(seconds: i64) -> Result<ASN1Time, PkiError> {
-    ASN1Time::from_timestamp(seconds).map_err(|e| PkiError::Order(format!("the time {seconds} s is out of range: {e}")))
+fn to_asn1_time(seconds: i64) -> Result<ASN1Time, PkiError> {
+    ASN1Time::from_timestamp(seconds).map_err(|e| PkiError::InvalidRequest(format!("the time {seconds} s is out of range: {e}")))
 }
 
 fn host_name(host: &str) -> Result<SanType, PkiError> {
@@ -226,7 +235,7 @@ fn host_name(host: &str) -> Result<SanType, PkiError> {
     };
     let labels = host.strip_prefix("*.").unwrap_or(host);
     if host.len() > 253 || !labels.split('.').all(legal) {
-        return Err(PkiError::Order(format!("`{host}` is neither a DNS name nor an IP address (omit the port)")));
+        return Err(PkiError::InvalidRequest(format!("`{host}` is neither a DNS name nor an IP address (omit the port)")));
     }
     Ok(SanType::DnsName(host.try_into()?))
 }
@@ -237,7 +246,7 @@ fn check_name(name: &str) -> Result<(), PkiError> {
     if (1..=63).contains(&name.len()) && name.bytes().all(legal) && !name.starts_with('.') {
         return Ok(());
     }
-    Err(PkiError::Order(format!(
+    Err(PkiError::InvalidRequest(format!(
         "invalid name `{}`; use 1 to 63 letters, digits, `-`, `_` and `.`, not starting with a dot",
         name.escape_debug()
     )))

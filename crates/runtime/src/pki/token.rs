@@ -12,8 +12,8 @@ use rustls::SignatureScheme;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{Authority, PkiError, unix_now};
-use crate::role::Role;
+use super::{CertificateAuthority, PkiError, unix_now};
+use crate::role::PeerRole;
 use crate::secret::{hex, random};
 use crate::tls::provider;
 
@@ -21,7 +21,7 @@ use crate::tls::provider;
 const PREFIX: &str = "sheaf1";
 /// The domain separator of signed token payloads. No certificate starts with it, so a signature cannot be reused
 /// between the two.
-const PURPOSE: &[u8] = b"sheaf join token 1\n";
+const DOMAIN_SEPARATOR: &[u8] = b"sheaf join token 1\n";
 /// The maximum length of a token.
 const MAX_TOKEN_BYTES: usize = 1024;
 /// The maximum lifetime of a token.
@@ -42,13 +42,13 @@ struct Payload {
 
 /// A parsed join token. Parsing does not verify the signature; see [`CertificateAuthority::verify_token`].
 #[derive(Clone)]
-pub struct Token {
+pub struct JoinToken {
     text: String,
     payload: Payload,
-    role: Role,
+    role: PeerRole,
 }
 
-impl std::fmt::Debug for Token {
+impl std::fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // The token's text is a credential, so print only its digest.
         f.debug_struct("Token").field("digest", &self.digest()).field("expires", &self.payload.expires).finish_non_exhaustive()
@@ -62,7 +62,8 @@ pub enum TokenError {
     #[error("this is not a join token; give the complete output of `sheaf pki token`")]
     Malformed,
     /// The token was signed by another cluster's CA.
-    #[error("the join token is for another cluster (its certificate authority is {}…, this cluster's is {}…); create one with this cluster's authority", &given[..16.min(given.len())], &expected[..16.min(expected.len())])]
+    #[error("the join token is for another cluster (its certificate authority is {}…, this cluster's is {}…); create one with \
+         this cluster's authority", &given[..16.min(given.len())], &expected[..16.min(expected.len())])]
     OtherCluster {
         /// The CA fingerprint in the token.
         given: String,
@@ -86,11 +87,11 @@ pub enum TokenError {
     },
 }
 
-impl Token {
+impl JoinToken {
     /// Parses a token without verifying it.
     pub fn read(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
-        let (signed, _) = split(text).ok_or(TokenError::Malformed)?;
+        let (signed, _) = decode_parts(text).ok_or(TokenError::Malformed)?;
         let payload: Payload = serde_json::from_slice(&signed).map_err(|_| TokenError::Malformed)?;
         let role = payload.role.parse().map_err(|_| TokenError::Malformed)?;
         if payload.ca.len() != 64 || !payload.ca.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -105,7 +106,7 @@ impl Token {
     }
 
     /// Returns the role that the token grants.
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> PeerRole {
         self.role
     }
 
@@ -125,58 +126,58 @@ impl Token {
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a join token for the given role, which must be the worker role.
-    pub fn token(&self, role: Role, ttl: Duration) -> Result<Token, PkiError> {
-        if role != Role::Worker {
-            return Err(PkiError::Order(format!(
+    pub fn token(&self, role: PeerRole, ttl: Duration) -> Result<JoinToken, PkiError> {
+        if role != PeerRole::Worker {
+            return Err(PkiError::InvalidRequest(format!(
                 "join tokens are for workers; for a {role} run `sheaf pki issue --role {role}`"
             )));
         }
         if ttl.as_secs() == 0 || ttl > MAX_TTL {
-            return Err(PkiError::Order(format!(
+            return Err(PkiError::InvalidRequest(format!(
                 "the lifetime of a join token must be between 1 second and {} days",
                 MAX_TTL.as_secs() / 86_400
             )));
         }
-        self.token_from(role, unix_now(), ttl)
+        self.issue_token_at(role, unix_now(), ttl)
     }
 
-    fn token_from(&self, role: Role, issued: i64, ttl: Duration) -> Result<Token, PkiError> {
+    fn issue_token_at(&self, role: PeerRole, issued: i64, ttl: Duration) -> Result<JoinToken, PkiError> {
         let id: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a token id: {e}")))?;
         let expires = issued.saturating_add(ttl.as_secs() as i64);
         let payload = Payload { id: hex(&id), role: role.name().to_owned(), issued, expires, ca: self.fingerprint() };
         let bytes = serde_json::to_vec(&payload).map_err(|e| PkiError::Library(e.to_string()))?;
-        let signature = self.sign_bytes(&[PURPOSE, &bytes].concat())?;
+        let signature = self.sign_bytes(&[DOMAIN_SEPARATOR, &bytes].concat())?;
         let text = format!("{PREFIX}.{}.{}", URL_SAFE_NO_PAD.encode(&bytes), URL_SAFE_NO_PAD.encode(signature));
-        Ok(Token { text, payload, role })
+        Ok(JoinToken { text, payload, role })
     }
 
     /// Verifies a token's issuer, signature and validity period. The caller must check in the Raft log whether it was
     /// already used.
-    pub fn verify_token(&self, text: &str) -> Result<Token, TokenError> {
+    pub fn verify_token(&self, text: &str) -> Result<JoinToken, TokenError> {
         self.verify_token_at(text, unix_now())
     }
 
-    fn verify_token_at(&self, text: &str, now: i64) -> Result<Token, TokenError> {
-        let token = Token::read(text)?;
+    fn verify_token_at(&self, text: &str, now: i64) -> Result<JoinToken, TokenError> {
+        let token = JoinToken::read(text)?;
         if token.payload.ca != self.fingerprint() {
             return Err(TokenError::OtherCluster { given: token.payload.ca, expected: self.fingerprint() });
         }
-        let (signed, signature) = split(&token.text).ok_or(TokenError::Malformed)?;
-        if !self.signed(&[PURPOSE, &signed].concat(), &signature) {
+        let (signed, signature) = decode_parts(&token.text).ok_or(TokenError::Malformed)?;
+        if !self.verify_signature(&[DOMAIN_SEPARATOR, &signed].concat(), &signature) {
             return Err(TokenError::Forged);
         }
         if now >= token.payload.expires {
-            return Err(TokenError::Expired { ago: crate::tls::span(now - token.payload.expires) });
+            return Err(TokenError::Expired { ago: crate::tls::format_duration(now - token.payload.expires) });
         }
         if token.payload.issued > now + CLOCK_SKEW {
-            return Err(TokenError::Clock { ahead: crate::tls::span(token.payload.issued - now) });
+            return Err(TokenError::Clock { ahead: crate::tls::format_duration(token.payload.issued - now) });
         }
         Ok(token)
     }
 
-    fn signed(&self, message: &[u8], signature: &[u8]) -> bool {
+    fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         let provider = provider();
         let schemes = provider.signature_verification_algorithms.mapping.iter();
         let mut ours = schemes.filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
@@ -186,7 +187,7 @@ impl Authority {
 }
 
 /// Decodes the payload and the signature of a token.
-fn split(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+fn decode_parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut parts = (text.len() <= MAX_TOKEN_BYTES).then(|| text.split('.'))?;
     let (prefix, payload, signature) = (parts.next()?, parts.next()?, parts.next()?);
     if prefix != PREFIX || parts.next().is_some() {
@@ -200,19 +201,19 @@ fn split(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
 mod tests {
     use super::*;
 
-    fn authority() -> (tempfile::TempDir, Authority) {
+    fn authority() -> (tempfile::TempDir, CertificateAuthority) {
         let dir = tempfile::tempdir().unwrap();
-        let authority = Authority::init(&dir.path().join("pki"), "test", MAX_TTL).unwrap();
+        let authority = CertificateAuthority::init(&dir.path().join("pki"), "test", MAX_TTL).unwrap();
         (dir, authority)
     }
 
     #[test]
-    fn a_token_says_when_and_why_it_does_not_hold() {
+    fn expired_future_and_malformed_tokens_are_rejected() {
         let (_dir, authority) = authority();
         let now = unix_now();
-        let token = authority.token_from(Role::Worker, now, Duration::from_secs(60)).unwrap();
+        let token = authority.issue_token_at(PeerRole::Worker, now, Duration::from_secs(60)).unwrap();
         let verified = authority.verify_token(&format!(" {}\n", token.expose())).unwrap();
-        assert_eq!((verified.digest(), verified.role(), verified.expires()), (token.digest(), Role::Worker, now + 60));
+        assert_eq!((verified.digest(), verified.role(), verified.expires()), (token.digest(), PeerRole::Worker, now + 60));
         let late = authority.verify_token_at(token.expose(), now + 60 + 3 * 60).unwrap_err();
         assert_eq!(late.to_string(), "the join token expired 3 min ago; make a new one with `sheaf pki token`");
         let early = authority.verify_token_at(token.expose(), now - 7200).unwrap_err();
@@ -223,9 +224,9 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_token_and_one_of_another_cluster_are_refused() {
+    fn tampered_token_and_token_of_another_cluster_are_rejected() {
         let ((_a, ours), (_b, other)) = (authority(), authority());
-        let token = ours.token(Role::Worker, Duration::from_secs(60)).unwrap();
+        let token = ours.token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
         assert!(matches!(other.verify_token(token.expose()), Err(TokenError::OtherCluster { .. })));
         let mut longer = token.payload.clone();
         longer.expires += 3600;
@@ -235,18 +236,18 @@ mod tests {
     }
 
     #[test]
-    fn a_token_does_not_show_itself() {
+    fn debug_output_hides_the_token_and_bad_requests_are_rejected() {
         let (_dir, authority) = authority();
-        let token = authority.token(Role::Worker, Duration::from_secs(60)).unwrap();
+        let token = authority.token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
         let signature = token.expose().rsplit('.').next().unwrap();
         assert!(!format!("{token:?}").contains(signature));
         assert!(
             authority
-                .token(Role::Client, Duration::from_secs(60))
+                .token(PeerRole::Client, Duration::from_secs(60))
                 .unwrap_err()
                 .to_string()
                 .contains("sheaf pki issue --role client")
         );
-        assert!(authority.token(Role::Worker, MAX_TTL * 2).is_err());
+        assert!(authority.token(PeerRole::Worker, MAX_TTL * 2).is_err());
     }
 }

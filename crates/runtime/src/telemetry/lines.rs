@@ -22,12 +22,12 @@ use super::LogFormat;
 const RESERVED: [&str; 4] = ["ts", "level", "target", "message"];
 
 /// A `tracing` layer that writes one line per event.
-pub struct Lines<W> {
+pub struct LogLineLayer<W> {
     format: LogFormat,
     writer: W,
 }
 
-impl<W> Lines<W> {
+impl<W> LogLineLayer<W> {
     /// Creates a layer that writes in `format` to `writer`.
     pub fn new(format: LogFormat, writer: W) -> Self {
         Self { format, writer }
@@ -90,7 +90,7 @@ impl Visit for Fields {
     }
 }
 
-impl<S, W> Layer<S> for Lines<W>
+impl<S, W> Layer<S> for LogLineLayer<W>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     W: for<'w> MakeWriter<'w> + 'static,
@@ -127,8 +127,8 @@ where
         let target = module.as_deref().unwrap_or(metadata.target());
         let ts = Utc::now().to_rfc3339_opts(SecondsFormat::Millis, true);
         let mut line = match self.format {
-            LogFormat::Json => json(&ts, metadata.level().as_str(), target, &message, fields),
-            LogFormat::Text => text(&ts, metadata.level().as_str(), &message, &fields),
+            LogFormat::Json => format_json(&ts, metadata.level().as_str(), target, &message, fields),
+            LogFormat::Text => format_text(&ts, metadata.level().as_str(), &message, &fields),
         };
         line.push('\n');
         // There is nowhere to report a failure to write the log.
@@ -136,7 +136,7 @@ where
     }
 }
 
-fn json(ts: &str, level: &str, target: &str, message: &str, fields: Fields) -> String {
+fn format_json(ts: &str, level: &str, target: &str, message: &str, fields: Fields) -> String {
     let mut line = Map::new();
     for (name, value) in RESERVED.into_iter().zip([ts, level, target, message]) {
         line.insert(name.to_owned(), Value::from(value));
@@ -148,7 +148,7 @@ fn json(ts: &str, level: &str, target: &str, message: &str, fields: Fields) -> S
     Value::Object(line).to_string()
 }
 
-fn text(ts: &str, level: &str, message: &str, fields: &Fields) -> String {
+fn format_text(ts: &str, level: &str, message: &str, fields: &Fields) -> String {
     let mut line = format!("{ts} {level} ");
     // Replace control characters, so that an event always takes one line.
     line.extend(message.chars().map(|c| if c.is_control() { ' ' } else { c }));
@@ -174,9 +174,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Shared(Arc<Mutex<Vec<u8>>>);
+    struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Shared {
+    impl io::Write for SharedBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -188,9 +188,9 @@ mod tests {
     }
 
     fn lines(format: LogFormat, log: impl FnOnce()) -> Vec<String> {
-        let shared = Shared::default();
+        let shared = SharedBuffer::default();
         let writer = shared.clone();
-        let subscriber = tracing_subscriber::registry().with(Lines::new(format, move || writer.clone()));
+        let subscriber = tracing_subscriber::registry().with(LogLineLayer::new(format, move || writer.clone()));
         tracing::subscriber::with_default(subscriber, log);
         let bytes = shared.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap().lines().map(str::to_owned).collect()
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_are_flat_and_one_each() {
+    fn json_format_writes_one_flat_object_per_event() {
         let lines = lines(LogFormat::Json, events);
         assert_eq!(lines.len(), 2);
         let parsed: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn text_lines_are_one_each() {
+    fn text_format_writes_one_line_per_event() {
         let lines = lines(LogFormat::Text, events);
         assert_eq!(lines.len(), 2);
         assert!(lines[0].ends_with(" INFO started job=01J workers=2"), "{}", lines[0]);

@@ -14,8 +14,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
-use super::{Leaf, TlsError, provider};
-use crate::role::Role;
+use super::{CertificateInfo, TlsError, provider};
+use crate::role::PeerRole;
 
 /// The maximum size of a certificate or key file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -33,7 +33,7 @@ pub struct TlsFiles {
 }
 
 /// The validated content of the TLS files.
-pub struct Material {
+pub struct TlsMaterial {
     /// The trust anchors for verifying peers.
     pub(super) roots: Arc<RootCertStore>,
     /// The CA certificates.
@@ -43,12 +43,12 @@ pub struct Material {
     /// This node's private key.
     pub(super) key: PrivateKeyDer<'static>,
     /// The parsed fields of this node's certificate.
-    pub leaf: Leaf,
+    pub leaf: CertificateInfo,
 }
 
 impl TlsFiles {
     /// Loads and validates the files, and checks that the certificate is for `role`.
-    pub fn check(&self, role: Role) -> Result<Material, TlsError> {
+    pub fn check(&self, role: PeerRole) -> Result<TlsMaterial, TlsError> {
         let material = self.load()?;
         if material.leaf.role == Some(role) {
             return Ok(material);
@@ -58,20 +58,20 @@ impl TlsFiles {
     }
 
     /// Loads and validates the files.
-    pub fn load(&self) -> Result<Material, TlsError> {
+    pub fn load(&self) -> Result<TlsMaterial, TlsError> {
         self.load_at(UnixTime::now())
     }
 
-    fn load_at(&self, now: UnixTime) -> Result<Material, TlsError> {
-        let authorities = certificates("CA certificate", &self.ca)?;
-        let chain = certificates("certificate", &self.certificate)?;
-        let key = key(&self.key)?;
+    fn load_at(&self, now: UnixTime) -> Result<TlsMaterial, TlsError> {
+        let authorities = read_pem_certificates("CA certificate", &self.ca)?;
+        let chain = read_pem_certificates("certificate", &self.certificate)?;
+        let key = read_private_key(&self.key)?;
         let content = |reason| TlsError::Content { what: "certificate", path: self.certificate.clone(), reason };
-        let leaf = Leaf::read(&chain[0]).map_err(content)?;
-        let roots = Arc::new(roots(&self.ca, &authorities)?);
+        let leaf = CertificateInfo::read(&chain[0]).map_err(content)?;
+        let roots = Arc::new(build_root_store(&self.ca, &authorities)?);
         self.verify(&chain, &roots, &leaf, now)?;
         match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
-            Ok(_) => Ok(Material { roots, authorities, chain, key, leaf }),
+            Ok(_) => Ok(TlsMaterial { roots, authorities, chain, key, leaf }),
             Err(Error::InconsistentKeys(_)) => {
                 Err(TlsError::KeyMismatch { certificate: self.certificate.clone(), key: self.key.clone() })
             }
@@ -83,16 +83,16 @@ impl TlsFiles {
         &self,
         chain: &[CertificateDer<'static>],
         roots: &Arc<RootCertStore>,
-        leaf: &Leaf,
+        leaf: &CertificateInfo,
         now: UnixTime,
     ) -> Result<(), TlsError> {
         let seconds = now.as_secs() as i64;
         let (path, name) = (self.certificate.clone(), leaf.name.clone());
         if seconds > leaf.not_after {
-            return Err(TlsError::Expired { path, name, ago: span(seconds - leaf.not_after) });
+            return Err(TlsError::Expired { path, name, ago: format_duration(seconds - leaf.not_after) });
         }
         if seconds < leaf.not_before {
-            return Err(TlsError::NotYet { path, name, until: span(leaf.not_before - seconds) });
+            return Err(TlsError::NotYet { path, name, until: format_duration(leaf.not_before - seconds) });
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider())
             .build()
@@ -114,7 +114,7 @@ impl TlsFiles {
 }
 
 /// Formats a duration for display.
-pub(crate) fn span(seconds: i64) -> String {
+pub(crate) fn format_duration(seconds: i64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
         120..=7199 => format!("{} min", seconds / 60),
@@ -123,7 +123,7 @@ pub(crate) fn span(seconds: i64) -> String {
     }
 }
 
-fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
+fn build_root_store(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone()).map_err(|e| TlsError::Content {
@@ -137,11 +137,11 @@ fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCer
 
 /// Reads all certificates in a PEM file without verifying them. Fails if there are none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    certificates("certificate", path)
+    read_pem_certificates("certificate", path)
 }
 
 /// Reads all certificates in a PEM file. Fails if there are none. `what` describes the file in errors.
-pub(crate) fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_pem_certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(what, path)?;
     let content = |reason: String| TlsError::Content { what, path: path.to_owned(), reason };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
@@ -153,13 +153,13 @@ pub(crate) fn certificates(what: &'static str, path: &Path) -> Result<Vec<Certif
 }
 
 /// Reads a private key. Fails if other users can access the file.
-pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let what = "private key";
-    let metadata = std::fs::metadata(path).map_err(|e| unreadable(what, path, &e))?;
+    let metadata = std::fs::metadata(path).map_err(|e| read_error(what, path, &e))?;
     let mode = metadata.mode() & 0o777;
     // A key that is owned by root may be group-readable, which is the usual way to give it to a service.
-    let closed = if metadata.uid() == 0 { 0o037 } else { 0o077 };
-    if mode & closed != 0 {
+    let forbidden_bits = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+    if mode & forbidden_bits != 0 {
         return Err(TlsError::Exposed { path: path.to_owned(), mode });
     }
     let bytes = read(what, path)?;
@@ -174,16 +174,16 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let file = std::fs::File::open(path).map_err(|e| unreadable(what, path, &e))?;
+    let file = std::fs::File::open(path).map_err(|e| read_error(what, path, &e))?;
     let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| unreadable(what, path, &e))?;
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| read_error(what, path, &e))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(TlsError::Content { what, path: path.to_owned(), reason: "it is larger than 1 MiB".to_owned() });
     }
     Ok(bytes)
 }
 
-fn unreadable(what: &'static str, path: &Path, error: &std::io::Error) -> TlsError {
+fn read_error(what: &'static str, path: &Path, error: &std::io::Error) -> TlsError {
     TlsError::Read { what, path: path.to_owned(), reason: error.to_string() }
 }
 
@@ -191,34 +191,34 @@ fn unreadable(what: &'static str, path: &Path, error: &std::io::Error) -> TlsErr
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
-    use crate::pki::{Authority, Order};
+    use crate::pki::{CertificateAuthority, CertificateSpec};
     use std::os::unix::fs::PermissionsExt as _;
     use std::time::Duration;
 
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// Creates a new CA and the TLS files of a worker.
-    fn files(dir: &Path) -> (Authority, TlsFiles) {
-        let authority = Authority::init(&dir.join("pki"), "test", DAY * 3).unwrap();
-        let order = Order { role: Role::Worker, name: "w1".to_owned(), hosts: Vec::new(), life: DAY };
-        let issued = authority.issue(&order).unwrap();
+    fn files(dir: &Path) -> (CertificateAuthority, TlsFiles) {
+        let authority = CertificateAuthority::init(&dir.join("pki"), "test", DAY * 3).unwrap();
+        let spec = CertificateSpec { role: PeerRole::Worker, name: "w1".to_owned(), hosts: Vec::new(), lifetime: DAY };
+        let issued = authority.issue(&spec).unwrap();
         let files = TlsFiles { ca: dir.join("pki/ca.pem"), certificate: dir.join("w1.pem"), key: dir.join("w1.key") };
         std::fs::write(&files.certificate, issued.certificate).unwrap();
         crate::pki::write_new(&files.key, 0o600, &issued.key).unwrap();
         (authority, files)
     }
 
-    fn said(result: Result<Material, TlsError>) -> String {
+    fn error_text(result: Result<TlsMaterial, TlsError>) -> String {
         result.map(|_| ()).unwrap_err().to_string()
     }
 
     #[test]
-    fn good_files_pass_and_say_whose_they_are() {
+    fn valid_files_load_and_the_role_is_checked() {
         let dir = tempfile::tempdir().unwrap();
         let (_, files) = files(dir.path());
-        let leaf = files.check(Role::Worker).unwrap().leaf;
-        assert_eq!((leaf.name.as_str(), leaf.role), ("w1", Some(Role::Worker)));
-        let text = said(files.check(Role::Coordinator));
+        let leaf = files.check(PeerRole::Worker).unwrap().leaf;
+        assert_eq!((leaf.name.as_str(), leaf.role), ("w1", Some(PeerRole::Worker)));
+        let text = error_text(files.check(PeerRole::Coordinator));
         assert!(
             text.contains("`w1` is for the role worker, not coordinator; issue one with `sheaf pki issue --role coord"),
             "{text}"
@@ -226,49 +226,49 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_decides_what_is_valid() {
+    fn validity_period_is_checked() {
         let dir = tempfile::tempdir().unwrap();
         let (_, files) = files(dir.path());
         let at = |seconds| files.load_at(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
         let now = UnixTime::now().as_secs();
-        let text = said(at(now + 2 * 86_400));
+        let text = error_text(at(now + 2 * 86_400));
         assert!(text.contains("of `w1` expired 24 h ago; issue a new one with `sheaf pki issue`, or correct"), "{text}");
-        let text = said(at(now - 3600));
+        let text = error_text(at(now - 3600));
         assert!(text.contains("is not valid for another 55 min; correct this machine's clock"), "{text}");
     }
 
     #[test]
-    fn a_key_that_others_can_read_is_refused() {
+    fn world_readable_key_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let (_, files) = files(dir.path());
         std::fs::set_permissions(&files.key, std::fs::Permissions::from_mode(0o644)).unwrap();
-        let text = said(files.load());
+        let text = error_text(files.load());
         assert!(text.contains("can be read by others (mode 644); run `chmod 600 "), "{text}");
     }
 
     #[test]
-    fn files_that_do_not_fit_say_which() {
+    fn errors_identify_the_mismatched_file() {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let ((_, ours), (_, theirs)) = (files(dir.path()), files(other.path()));
-        let text = said(TlsFiles { ca: theirs.ca.clone(), ..ours.clone() }.load());
+        let text = error_text(TlsFiles { ca: theirs.ca.clone(), ..ours.clone() }.load());
         assert!(text.contains("was not issued by the authority in") && text.contains("another authority signed it"), "{text}");
-        let text = said(TlsFiles { key: theirs.key, ..ours.clone() }.load());
+        let text = error_text(TlsFiles { key: theirs.key, ..ours.clone() }.load());
         assert!(text.contains("does not belong to the certificate"), "{text}");
-        let text = said(TlsFiles { certificate: ours.key.clone(), ..ours.clone() }.load());
+        let text = error_text(TlsFiles { certificate: ours.key.clone(), ..ours.clone() }.load());
         assert!(text.contains("does not contain a valid certificate in PEM format: no section named CERTIFICATE"), "{text}");
         std::fs::write(&ours.key, "nothing").unwrap();
-        assert!(said(ours.load()).contains("valid private key in PEM format: no section named PRIVATE KEY"));
+        assert!(error_text(ours.load()).contains("valid private key in PEM format: no section named PRIVATE KEY"));
         std::fs::remove_file(&ours.ca).unwrap();
-        assert!(said(ours.load()).starts_with("read the CA certificate "));
+        assert!(error_text(ours.load()).starts_with("read the CA certificate "));
     }
 
     #[test]
     fn an_authority_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let (authority, _) = files(dir.path());
-        let again = Authority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
+        let again = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
         assert!(again.contains("ca.key already exists; a certificate authority is never overwritten"), "{again}");
-        assert_eq!(Authority::open(&dir.path().join("pki")).unwrap().fingerprint(), authority.fingerprint());
+        assert_eq!(CertificateAuthority::open(&dir.path().join("pki")).unwrap().fingerprint(), authority.fingerprint());
         let mode = std::fs::metadata(dir.path().join("pki/ca.key")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }

@@ -4,8 +4,8 @@ use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 
-use crate::auth::Peer;
-use crate::role::Role;
+use crate::auth::AuthenticatedPeer;
+use crate::role::PeerRole;
 use crate::secret::hex;
 
 /// The prefix of the URI that encodes the role as a subject alternative name.
@@ -13,11 +13,11 @@ pub(crate) const ROLE_URI: &str = "sheaf://role/";
 
 /// The parsed fields of a certificate. Parsing does not verify it; the TLS handshake does.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
+pub struct CertificateInfo {
     /// Common name.
     pub name: String,
     /// The role, if the certificate has exactly one and it is valid.
-    pub role: Option<Role>,
+    pub role: Option<PeerRole>,
     /// The DNS names and IP addresses among the subject alternative names.
     pub hosts: Vec<String>,
     /// The start of the validity period, as a Unix time in seconds.
@@ -28,7 +28,7 @@ pub struct Leaf {
     pub serial: String,
 }
 
-impl Leaf {
+impl CertificateInfo {
     /// Parses a DER-encoded certificate.
     pub fn read(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| e.to_string())?;
@@ -55,8 +55,8 @@ impl Leaf {
     }
 
     /// Returns the holder's identity for authorization.
-    pub fn peer(&self) -> Peer {
-        Peer { name: self.name.clone(), roles: self.role.map_or(&[], Role::alone) }
+    pub fn peer(&self) -> AuthenticatedPeer {
+        AuthenticatedPeer { name: self.name.clone(), roles: self.role.map_or(&[], PeerRole::as_slice) }
     }
 }
 

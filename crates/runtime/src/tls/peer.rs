@@ -11,13 +11,13 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{Error, RootCertStore};
 
-use super::verifier::Trust;
+use super::verifier::CertificatePolicy;
 
 /// Accepts any server certificate that chains to one of these roots.
 #[derive(Debug)]
-pub struct OfAuthority(pub Arc<RootCertStore>);
+pub struct SignedByAuthority(pub Arc<RootCertStore>);
 
-impl Trust for OfAuthority {
+impl CertificatePolicy for SignedByAuthority {
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, Error, RootCertStore};
 
 use super::fingerprint;
-use super::verifier::Trust;
+use super::verifier::CertificatePolicy;
 
 /// Accepts servers whose certificate was issued by the CA with this fingerprint.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl PinnedAuthority {
     }
 }
 
-impl Trust for PinnedAuthority {
+impl CertificatePolicy for PinnedAuthority {
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,

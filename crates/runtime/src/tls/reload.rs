@@ -8,31 +8,31 @@ use rustls::ServerConfig;
 use tracing::{info, warn};
 
 use super::{TlsError, TlsFiles, https_config, server_config};
-use crate::role::Role;
+use crate::role::PeerRole;
 
 /// The modification time and size of each file, used to detect changes.
-type Stamp = Vec<Option<(SystemTime, u64)>>;
+type FileStamps = Vec<Option<(SystemTime, u64)>>;
 
 /// The files of a cluster server (mutual TLS) or of an HTTPS server.
 #[derive(Debug)]
-enum Files {
-    Cluster(TlsFiles, Role),
+enum ServerFiles {
+    Cluster(TlsFiles, PeerRole),
     Https { certificate: PathBuf, key: PathBuf },
 }
 
-impl Files {
+impl ServerFiles {
     /// Returns all paths, starting with the certificate's.
     fn paths(&self) -> Vec<&PathBuf> {
         match self {
-            Files::Cluster(files, _) => vec![&files.certificate, &files.key, &files.ca],
-            Files::Https { certificate, key } => vec![certificate, key],
+            ServerFiles::Cluster(files, _) => vec![&files.certificate, &files.key, &files.ca],
+            ServerFiles::Https { certificate, key } => vec![certificate, key],
         }
     }
 
     fn config(&self) -> Result<ServerConfig, TlsError> {
         match self {
-            Files::Cluster(files, role) => server_config(files, *role),
-            Files::Https { certificate, key } => https_config(certificate, key),
+            ServerFiles::Cluster(files, role) => server_config(files, *role),
+            ServerFiles::Https { certificate, key } => https_config(certificate, key),
         }
     }
 }
@@ -40,22 +40,22 @@ impl Files {
 /// A server TLS configuration that is reloaded when its files change.
 #[derive(Debug)]
 pub struct ServerTls {
-    files: Files,
-    current: Mutex<(Stamp, Arc<ServerConfig>)>,
+    files: ServerFiles,
+    current: Mutex<(FileStamps, Arc<ServerConfig>)>,
 }
 
 impl ServerTls {
     /// Loads and validates the files. The certificate must be for `role`.
-    pub fn open(files: TlsFiles, role: Role) -> Result<Self, TlsError> {
-        Self::of(Files::Cluster(files, role))
+    pub fn open(files: TlsFiles, role: PeerRole) -> Result<Self, TlsError> {
+        Self::from_files(ServerFiles::Cluster(files, role))
     }
 
     /// Loads an HTTPS configuration without client authentication. The certificate may come from any CA.
     pub fn https(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
-        Self::of(Files::Https { certificate, key })
+        Self::from_files(ServerFiles::Https { certificate, key })
     }
 
-    fn of(files: Files) -> Result<Self, TlsError> {
+    fn from_files(files: ServerFiles) -> Result<Self, TlsError> {
         let stamp = stamp(&files);
         let config = Arc::new(files.config()?);
         Ok(Self { files, current: Mutex::new((stamp, config)) })
@@ -82,7 +82,7 @@ impl ServerTls {
     }
 }
 
-fn stamp(files: &Files) -> Stamp {
+fn stamp(files: &ServerFiles) -> FileStamps {
     let of = |path: &PathBuf| std::fs::metadata(path).and_then(|m| Ok((m.modified()?, m.len()))).ok();
     files.paths().into_iter().map(of).collect()
 }

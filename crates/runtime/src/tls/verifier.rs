@@ -12,7 +12,7 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use super::provider;
 
 /// A policy for accepting server certificates.
-pub trait Trust: Debug + Send + Sync {
+pub trait CertificatePolicy: Debug + Send + Sync {
     /// Returns an error unless `certificate`, with the intermediates `others`, is valid for the server `name` at the
     /// time `now`.
     fn accept(
@@ -27,19 +27,19 @@ pub trait Trust: Debug + Send + Sync {
 
 /// Adapts a [`CertificatePolicy`] to the rustls verifier interface.
 #[derive(Debug)]
-pub struct Verifier<T> {
-    trust: T,
+pub struct PolicyVerifier<T> {
+    policy: T,
     provider: Arc<CryptoProvider>,
 }
 
-impl<T: Trust> Verifier<T> {
+impl<T: CertificatePolicy> PolicyVerifier<T> {
     /// Creates a verifier with the given policy.
     pub fn new(trust: T) -> Self {
-        Self { trust, provider: provider() }
+        Self { policy: trust, provider: provider() }
     }
 }
 
-impl<T: Trust> ServerCertVerifier for Verifier<T> {
+impl<T: CertificatePolicy> ServerCertVerifier for PolicyVerifier<T> {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -48,7 +48,7 @@ impl<T: Trust> ServerCertVerifier for Verifier<T> {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.accept(end_entity, intermediates, server_name, now, &self.provider)?;
+        self.policy.accept(end_entity, intermediates, server_name, now, &self.provider)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -5,51 +5,56 @@ use std::ops::Range;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
 use parquet::errors::ParquetError;
-use sheaf_dataflow::delta::{PartitionBuffer, PartitionFile};
-use sheaf_dataflow::reader::Reader;
-use sheaf_dataflow::rows::CompiledRows;
+use sheaf_dataflow::output_rows::CompiledRows;
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_formats::delta::{PartitionBuffer, PartitionFile};
 use sheaf_records::documents::join;
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
 use sheaf_records::output::StagedFile;
 use sheaf_records::retry;
 
-use super::{Made, Place, TemporaryFile, disk, pieces};
+use super::{ChunkDestination, ChunkSummary, TemporaryFile, disk_fault, split_shard};
 
 /// The number of files that one task uploads at once.
 const CONCURRENT_UPLOADS: usize = 8;
 
 /// Writes the files of a chunk and returns them in the order of their names.
 pub(super) async fn write(
-    reader: &Reader,
+    reader: &ShardReader,
     rows: &CompiledRows,
     shards: Range<u32>,
-    place: &Place,
+    destination: &ChunkDestination,
     chunk: u32,
     mut buffer: PartitionBuffer<'_>,
-) -> Result<(Vec<StagedFile>, Made), Fault> {
-    let (mut files, mut tally) = (Vec::new(), rows.tally());
+) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
+    let (mut files, mut tally) = (Vec::new(), rows.empty_tally());
     let mut stream = reader.shards(shards);
     while let Some(shard) = stream.next().await {
         let shard = shard?;
-        for piece in pieces(&shard, rows.rows_at_once()) {
-            buffer.push(&rows.make_counting(&piece, &mut tally)?).map_err(encoding_fault)?;
+        for piece in split_shard(&shard, rows.batch_rows()) {
+            buffer.push(&rows.transform_and_count(&piece, &mut tally)?).map_err(encoding_fault)?;
             if buffer.is_full() {
-                flush(&mut buffer, place, chunk, &mut files).await?;
+                flush(&mut buffer, destination, chunk, &mut files).await?;
             }
         }
     }
-    flush(&mut buffer, place, chunk, &mut files).await?;
+    flush(&mut buffer, destination, chunk, &mut files).await?;
     let count = files.iter().map(|file| file.rows).sum();
     Ok((files, (count, tally)))
 }
 
 /// Writes the buffered rows and appends their files to `files`.
-async fn flush(buffer: &mut PartitionBuffer<'_>, place: &Place, chunk: u32, files: &mut Vec<StagedFile>) -> Result<(), Fault> {
+async fn flush(
+    buffer: &mut PartitionBuffer<'_>,
+    destination: &ChunkDestination,
+    chunk: u32,
+    files: &mut Vec<StagedFile>,
+) -> Result<(), ExecutionError> {
     let mut uploads = FuturesUnordered::new();
     while let Some(file) = buffer.pop_file().map_err(encoding_fault)? {
         let name = format!("part-{chunk:05}-{:05}.parquet", files.len());
         files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()) });
-        uploads.push(store_file(place, name, file));
+        uploads.push(store_file(destination, name, file));
         if uploads.len() >= CONCURRENT_UPLOADS {
             uploads.try_next().await?;
         }
@@ -58,20 +63,20 @@ async fn flush(buffer: &mut PartitionBuffer<'_>, place: &Place, chunk: u32, file
     Ok(())
 }
 
-async fn store_file(place: &Place, name: String, file: PartitionFile) -> Result<(), Fault> {
-    match place {
-        Place::Folder(folder) => {
-            let temporary = TemporaryFile::new(place, &name);
-            std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk(&temporary.0, e))?;
+async fn store_file(destination: &ChunkDestination, name: String, file: PartitionFile) -> Result<(), ExecutionError> {
+    match destination {
+        ChunkDestination::Directory(folder) => {
+            let temporary = TemporaryFile::new(destination, &name);
+            std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk_fault(&temporary.0, e))?;
             temporary.rename(&folder.join(&name))
         }
-        Place::Store { stores, location, .. } => {
+        ChunkDestination::Store { stores, location, .. } => {
             let object = join(location, &name);
-            Ok(retry::store(|| stores.put_atomic(&object, file.bytes.clone())).await?)
+            Ok(retry::with_store_retries(|| stores.put_atomic(&object, file.bytes.clone())).await?)
         }
     }
 }
 
-fn encoding_fault(error: ParquetError) -> Fault {
-    Fault::internal(format!("encode the files of a Delta table's partitions: {error}"))
+fn encoding_fault(error: ParquetError) -> ExecutionError {
+    ExecutionError::internal(format!("encode the files of a Delta table's partitions: {error}"))
 }

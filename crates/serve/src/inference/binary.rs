@@ -8,25 +8,28 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type};
 use axum::http::HeaderMap;
 use serde_json::Value;
-use sheaf_records::fault::Fault;
+use sheaf_records::error::ExecutionError;
 
-use crate::body::{HEADER_LENGTH, few_enough};
-use crate::refusal::{Refusal, bad};
+use crate::body::{HEADER_LENGTH, check_request_size};
+use crate::http_error::{HttpError, bad_request};
 
 /// Splits a request body into its JSON and its raw tensors.
-pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), Refusal> {
+pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), HttpError> {
     let Some(length) = headers.get(HEADER_LENGTH) else { return Ok((body, &[])) };
     let parts = length.to_str().ok().and_then(|length| body.split_at_checked(length.trim().parse().ok()?));
     parts.ok_or_else(|| {
-        bad(format!("`Inference-Header-Content-Length` is {length:?}; it must be a number of at most {} bytes", body.len()))
+        bad_request(format!(
+            "`Inference-Header-Content-Length` is {length:?}; it must be a number of at most {} bytes",
+            body.len()
+        ))
     })
 }
 
 /// Decodes the raw data of the input `name`.
-pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Refusal> {
-    fn fixed<const N: usize>(bytes: &[u8], read: impl Fn([u8; N]) -> Value) -> Result<Option<Vec<Value>>, Refusal> {
+pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, HttpError> {
+    fn fixed<const N: usize>(bytes: &[u8], read: impl Fn([u8; N]) -> Value) -> Result<Option<Vec<Value>>, HttpError> {
         let (elements, rest) = bytes.as_chunks::<N>();
-        few_enough(1, elements.len())?;
+        check_request_size(1, elements.len())?;
         Ok(rest.is_empty().then(|| elements.iter().copied().map(read).collect()))
     }
 
@@ -44,13 +47,16 @@ pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Re
         "FP64" => fixed(bytes, |raw| float_value(f64::from_le_bytes(raw)))?,
         "BYTES" => decode_strings(bytes),
         other => {
-            return Err(bad(format!(
+            return Err(bad_request(format!(
                 "input `{name}` has the datatype `{other}`; send BOOL, an integer type, FP32, FP64 or BYTES"
             )));
         }
     };
     values.ok_or_else(|| {
-        bad(format!("the {} bytes of input `{name}` are not a valid {datatype} tensor; strings must be UTF-8", bytes.len()))
+        bad_request(format!(
+            "the {} bytes of input `{name}` are not a valid {datatype} tensor; strings must be UTF-8",
+            bytes.len()
+        ))
     })
 }
 
@@ -72,8 +78,8 @@ fn decode_strings(mut bytes: &[u8]) -> Option<Vec<Value>> {
 
 /// Appends the raw data of an output. A null is NaN in a float tensor and an empty string in a `BYTES` tensor.
 /// Integer and boolean outputs have no nulls.
-pub fn encode(column: &ArrayRef, out: &mut Vec<u8>) -> Result<(), Fault> {
-    let as_type = |to: DataType| cast(column, &to).map_err(Fault::internal);
+pub fn encode(column: &ArrayRef, out: &mut Vec<u8>) -> Result<(), ExecutionError> {
+    let as_type = |to: DataType| cast(column, &to).map_err(ExecutionError::internal);
     match column.data_type() {
         DataType::Boolean => out.extend(column.as_boolean().values().iter().map(u8::from)),
         DataType::Float32 | DataType::Float64 => {

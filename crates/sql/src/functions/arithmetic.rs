@@ -19,13 +19,12 @@ use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
-
-use crate::batches::cast_strict;
+use sheaf_formats::batches::cast_strict;
 
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
 /// The symbol, operator and overflow-checking Arrow kernel of each supported operation.
-const SIGNS: [(char, Operator, Kernel); 5] = [
+const OPERATORS: [(char, Operator, Kernel); 5] = [
     ('+', Operator::Plus, numeric::add),
     ('-', Operator::Minus, numeric::sub),
     ('*', Operator::Multiply, numeric::mul),
@@ -35,22 +34,22 @@ const SIGNS: [(char, Operator, Kernel); 5] = [
 
 /// The `calculate` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct Calculate;
+pub(super) struct CalculateFunc;
 
 /// Returns a `calculate` call that replaces `left operator right`, or `None` if DataFusion's operator is already
 /// correct for these types.
 pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (right, b): (&Expr, &DataType)) -> Option<Expr> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(Calculate)));
-    let (sign, _, _) = SIGNS.iter().find(|(_, known, _)| *known == operator)?;
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(CalculateFunc)));
+    let (sign, _, _) = OPERATORS.iter().find(|(_, candidate, _)| *candidate == operator)?;
     let numbers = [a, b].into_iter().all(|kind| kind.is_integer() || kind.is_floating());
-    let whole = a.is_integer() && b.is_integer();
+    let both_integers = a.is_integer() && b.is_integer();
     // DataFusion's integer division and modulo already report errors.
-    if !numbers || (whole && matches!(operator, Operator::Divide | Operator::Modulo)) {
+    if !numbers || (both_integers && matches!(operator, Operator::Divide | Operator::Modulo)) {
         return None;
     }
     // If the left operand is itself a `calculate` call, extend that call instead of nesting it.
     let chain = match left {
-        Expr::ScalarFunction(ScalarFunction { func, args }) if func.inner().is::<Calculate>() => Some(args),
+        Expr::ScalarFunction(ScalarFunction { func, args }) if func.inner().is::<CalculateFunc>() => Some(args),
         _ => None,
     };
     let signs = chain.and_then(|args| match args.first() {
@@ -62,22 +61,22 @@ pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (righ
 }
 
 /// Parses the operator string of a call, which must have one symbol for each value after the first.
-fn signs(argument: Option<&ScalarValue>, values: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
+fn parse_operators(argument: Option<&ScalarValue>, values: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
     let Some(ScalarValue::Utf8(Some(signs))) = argument else {
         return plan_err!("calculate expects a string of operators, such as '+', followed by numbers");
     };
-    let found: Option<Vec<_>> = signs.chars().map(|sign| SIGNS.iter().find(|(known, _, _)| *known == sign)).collect();
+    let found: Option<Vec<_>> = signs.chars().map(|sign| OPERATORS.iter().find(|(symbol, _, _)| *symbol == sign)).collect();
     match found {
         Some(found) if found.len() + 1 == values => Ok(found),
         _ => plan_err!("calculate cannot apply the operators `{signs}` to {values} numbers"),
     }
 }
 
-fn result(left: &DataType, operator: Operator, right: &DataType) -> Result<DataType> {
+fn result_type(left: &DataType, operator: Operator, right: &DataType) -> Result<DataType> {
     BinaryTypeCoercer::new(left, &operator, right).get_result_type()
 }
 
-impl ScalarUDFImpl for Calculate {
+impl ScalarUDFImpl for CalculateFunc {
     fn name(&self) -> &str {
         "calculate"
     }
@@ -92,29 +91,35 @@ impl ScalarUDFImpl for Calculate {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let Some((_, values)) = args.arg_fields.split_first() else { return plan_err!("calculate expects a string of operators followed by numbers") };
-        let signs = signs(args.scalar_arguments.first().copied().flatten(), values.len())?;
+        let Some((_, values)) = args.arg_fields.split_first() else {
+            return plan_err!("calculate expects a string of operators followed by numbers");
+        };
+        let signs = parse_operators(args.scalar_arguments.first().copied().flatten(), values.len())?;
         let mut kind = values[0].data_type().clone();
         for ((_, operator, _), value) in signs.into_iter().zip(&values[1..]) {
-            kind = result(&kind, *operator, value.data_type())?;
+            kind = result_type(&kind, *operator, value.data_type())?;
         }
         Ok(Arc::new(Field::new(self.name(), kind, values.iter().any(|value| value.is_nullable()))))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let Some((ColumnarValue::Scalar(texts), values)) = args.args.split_first() else {
+        let Some((ColumnarValue::Scalar(symbols), values)) = args.args.split_first() else {
             return plan_err!("calculate expects a string of operators followed by numbers");
         };
-        let mut found = values[0].clone();
-        for (sign, value) in signs(Some(texts), values.len())?.into_iter().zip(&values[1..]) {
-            found = step(&found, sign, value)?;
+        let mut result = values[0].clone();
+        for (sign, value) in parse_operators(Some(symbols), values.len())?.into_iter().zip(&values[1..]) {
+            result = apply_operator(&result, sign, value)?;
         }
-        Ok(found)
+        Ok(result)
     }
 }
 
-fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), right: &ColumnarValue) -> Result<ColumnarValue> {
-    let to = result(&left.data_type(), *operator, &right.data_type())?;
+fn apply_operator(
+    left: &ColumnarValue,
+    (_, operator, kernel): &(char, Operator, Kernel),
+    right: &ColumnarValue,
+) -> Result<ColumnarValue> {
+    let to = result_type(&left.data_type(), *operator, &right.data_type())?;
     let side = |value: &ColumnarValue| -> Result<Box<dyn Datum>> {
         Ok(match value {
             ColumnarValue::Array(values) => Box::new(cast_strict(values, &to)?),
@@ -124,7 +129,7 @@ fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), 
     let found = match kernel(side(left)?.as_ref(), side(right)?.as_ref()) {
         // Mixed signed and unsigned 64-bit integers are coerced to decimals, and the kernels widen their precision.
         Ok(found) if *found.data_type() != to => cast_strict(&found, &to)?,
-        Ok(found) => one_nan(found),
+        Ok(found) => canonicalize_nans(found),
         Err(ArrowError::ArithmeticOverflow(what)) => {
             let wider = if to.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
             let what = what.trim_start_matches("Overflow happened on: ");
@@ -139,18 +144,24 @@ fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), 
 }
 
 /// Replaces every negative NaN with the canonical positive NaN.
-fn one_nan(values: ArrayRef) -> ArrayRef {
-    fn of<T: ArrowPrimitiveType>(values: &ArrayRef, other: fn(&T::Native) -> bool, nan: T::Native) -> Option<PrimitiveArray<T>> {
+fn canonicalize_nans(values: ArrayRef) -> ArrayRef {
+    fn replace_matching<T: ArrowPrimitiveType>(
+        values: &ArrayRef,
+        other: fn(&T::Native) -> bool,
+        nan: T::Native,
+    ) -> Option<PrimitiveArray<T>> {
         let values = values.as_primitive::<T>();
         values.values().iter().any(other).then(|| values.unary(|value| if other(&value) { nan } else { value }))
     }
     let found = match values.data_type() {
         DataType::Float64 => {
-            let found: Option<Float64Array> = of::<Float64Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f64::NAN);
+            let found: Option<Float64Array> =
+                replace_matching::<Float64Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f64::NAN);
             found.map(|found| Arc::new(found) as ArrayRef)
         }
         DataType::Float32 => {
-            let found: Option<Float32Array> = of::<Float32Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f32::NAN);
+            let found: Option<Float32Array> =
+                replace_matching::<Float32Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f32::NAN);
             found.map(|found| Arc::new(found) as ArrayRef)
         }
         _ => None,
@@ -166,40 +177,40 @@ mod tests {
     use datafusion::prelude::col;
 
     use super::*;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
-    async fn ask(sql: &str) -> Result<String> {
-        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+    async fn run_sql(sql: &str) -> Result<String> {
+        let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         let batches = session.sql(sql).await?.collect().await?;
         Ok(arrow::util::pretty::pretty_format_batches(&batches).unwrap().to_string())
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_is_an_error() {
+    async fn overflow_is_an_error() {
         let error =
-            ask("SELECT calculate('*', x, 2000000000) FROM (VALUES (arrow_cast(1, 'Int64')), (5000000000)) AS t (x)").await;
+            run_sql("SELECT calculate('*', x, 2000000000) FROM (VALUES (arrow_cast(1, 'Int64')), (5000000000)) AS t (x)").await;
         let error = error.unwrap_err().strip_backtrace();
         assert!(
             error.contains("overflow: 5000000000 * 2000000000 is out of range for type Int64; apply CAST(… AS DOUBLE)"),
             "{error}"
         );
-        assert!(ask("SELECT calculate('+*-', 1, 2.5, 2, 1)").await.unwrap().contains("| 6.0"));
+        assert!(run_sql("SELECT calculate('+*-', 1, 2.5, 2, 1)").await.unwrap().contains("| 6.0"));
         for wrong in ["calculate('+', 1)", "calculate('+', 1, 2, 3)", "calculate('?', 1, 2)", "calculate(1, 2)", "calculate()"] {
-            assert!(ask(&format!("SELECT {wrong}")).await.is_err(), "{wrong}");
+            assert!(run_sql(&format!("SELECT {wrong}")).await.is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn there_is_one_nan() {
+    fn nans_are_canonicalized() {
         let nan = -f64::NAN;
-        let found = one_nan(Arc::new(Float64Array::from(vec![nan, -0.0, 1.5])));
+        let found = canonicalize_nans(Arc::new(Float64Array::from(vec![nan, -0.0, 1.5])));
         let bits: Vec<u64> = found.as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()).collect();
         assert_eq!(bits, [f64::NAN.to_bits(), (-0.0f64).to_bits(), 1.5f64.to_bits()]);
-        assert_eq!(one_nan(Arc::new(Int32Array::from(vec![3]))).len(), 1);
+        assert_eq!(canonicalize_nans(Arc::new(Int32Array::from(vec![3]))).len(), 1);
     }
 
     #[test]
-    fn chains_are_one_call_and_other_types_stay() {
+    fn operator_chains_become_one_call_and_other_types_are_unchanged() {
         use DataType as T;
         let of =
             |operator, left: &T, right: &T| calculate(operator, (&col("a"), left), (&col("b"), right)).map(|e| e.to_string());

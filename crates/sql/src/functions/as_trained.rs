@@ -1,4 +1,4 @@
-//! `as_trained(value, how)`: converts a column to the type that a model was trained with ([`crate::convert`]).
+//! `as_trained(value, how)`: converts a column to the type that a model was trained with ([`sheaf_formats::convert`]).
 //!
 //! Scoring adds this function to the model's SQL. It is not offered to users.
 
@@ -8,32 +8,32 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_datafusion_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use sheaf_formats::convert::convert;
+use sheaf_formats::types;
 use sheaf_job::CsvOptions;
 
-use super::from_text::How;
-use crate::convert::convert;
-use crate::types;
+use super::from_text::ConversionSpec;
 
 const NAME: &str = "as_trained";
 
 /// The `as_trained` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct AsTrained;
+pub(super) struct AsTrainedFunc;
 
 /// Returns the SQL that converts the expression `value` to the type `kind` of a training column.
-pub(crate) fn call(value: &str, column: &str, kind: &str, spelling: &CsvOptions) -> String {
-    let how = How { column: column.to_owned(), kind: kind.to_owned(), csv: spelling.clone() };
+pub(crate) fn call(value: &str, column: &str, kind: &str, csv_options: &CsvOptions) -> String {
+    let how = ConversionSpec { column: column.to_owned(), kind: kind.to_owned(), csv: csv_options.clone() };
     format!("{NAME}({value}, '{}')", serde_json::json!(how).to_string().replace('\'', "''"))
 }
 
-fn parse_how(argument: Option<&ScalarValue>) -> Result<(How, DataType)> {
+fn parse_conversion_spec(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
     let text = argument.and_then(|argument| argument.try_as_str().flatten());
-    let parsed = text.and_then(|text| serde_json::from_str::<How>(text).ok());
+    let parsed = text.and_then(|text| serde_json::from_str::<ConversionSpec>(text).ok());
     let typed = parsed.and_then(|how| types::parse(&how.kind).map(|kind| (how, kind)));
     typed.ok_or_else(|| plan_datafusion_err!("{NAME} is an internal function; use CAST"))
 }
 
-impl ScalarUDFImpl for AsTrained {
+impl ScalarUDFImpl for AsTrainedFunc {
     fn name(&self) -> &str {
         NAME
     }
@@ -48,13 +48,13 @@ impl ScalarUDFImpl for AsTrained {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let (_, kind) = parse_how(args.scalar_arguments.get(1).copied().flatten())?;
+        let (_, kind) = parse_conversion_spec(args.scalar_arguments.get(1).copied().flatten())?;
         Ok(Arc::new(Field::new(NAME, kind, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [values, ColumnarValue::Scalar(how)] = args.args.as_slice() else { return exec_err!("{NAME} takes two arguments") };
-        let (how, kind) = parse_how(Some(how))?;
+        let (how, kind) = parse_conversion_spec(Some(how))?;
         let apply = |array: &ArrayRef| convert(&how.column, array, &kind, &how.csv).map_err(|e| exec_datafusion_err!("{e}"));
         Ok(match values {
             ColumnarValue::Array(array) => ColumnarValue::Array(apply(array)?),

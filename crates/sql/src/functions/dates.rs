@@ -7,8 +7,7 @@ use arrow::datatypes::{DataType, Date32Type, Int64Type, TimeUnit, TimestampMicro
 use chrono::{Datelike, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
-
-use crate::batches::cast_strict;
+use sheaf_formats::batches::cast_strict;
 
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 86_400 * SECOND;
@@ -16,12 +15,12 @@ const DAY: i64 = 86_400 * SECOND;
 const MONTH_DAYS: f64 = 31.0;
 
 /// All date functions.
-pub(super) const DATES: [Dates; 6] =
-    [Dates::Diff, Dates::MonthsBetween, Dates::AddMonths, Dates::AddDays, Dates::SubDays, Dates::LastDay];
+pub(super) const DATE_FUNCTIONS: [DateFunc; 6] =
+    [DateFunc::Diff, DateFunc::MonthsBetween, DateFunc::AddMonths, DateFunc::AddDays, DateFunc::SubDays, DateFunc::LastDay];
 
 /// A date arithmetic function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Dates {
+pub(super) enum DateFunc {
     /// `date_diff(unit, from, to)`: the number of unit boundaries crossed between `from` and `to`.
     Diff,
     /// `months_between(to, from)`, including a fractional part.
@@ -36,91 +35,104 @@ pub(super) enum Dates {
     LastDay,
 }
 
-impl Dates {
+impl DateFunc {
     /// Returns the number of arguments and the return type.
-    fn shape(self) -> (usize, DataType) {
+    fn arity_and_return_type(self) -> (usize, DataType) {
         match self {
-            Dates::Diff => (3, DataType::Int64),
-            Dates::MonthsBetween => (2, DataType::Float64),
-            Dates::AddMonths | Dates::AddDays | Dates::SubDays => (2, DataType::Date32),
-            Dates::LastDay => (1, DataType::Date32),
+            DateFunc::Diff => (3, DataType::Int64),
+            DateFunc::MonthsBetween => (2, DataType::Float64),
+            DateFunc::AddMonths | DateFunc::AddDays | DateFunc::SubDays => (2, DataType::Date32),
+            DateFunc::LastDay => (1, DataType::Date32),
         }
     }
 }
 
-impl ScalarUDFImpl for Dates {
+impl ScalarUDFImpl for DateFunc {
     fn name(&self) -> &str {
         match self {
-            Dates::Diff => "date_diff",
-            Dates::MonthsBetween => "months_between",
-            Dates::AddMonths => "add_months",
-            Dates::AddDays => "date_add",
-            Dates::SubDays => "date_sub",
-            Dates::LastDay => "last_day",
+            DateFunc::Diff => "date_diff",
+            DateFunc::MonthsBetween => "months_between",
+            DateFunc::AddMonths => "add_months",
+            DateFunc::AddDays => "date_add",
+            DateFunc::SubDays => "date_sub",
+            DateFunc::LastDay => "last_day",
         }
     }
 
     fn signature(&self) -> &Signature {
         static SIGNATURES: LazyLock<[Signature; 3]> =
             LazyLock::new(|| [1, 2, 3].map(|n| Signature::any(n, Volatility::Immutable)));
-        &SIGNATURES[self.shape().0 - 1]
+        &SIGNATURES[self.arity_and_return_type().0 - 1]
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         let is_time = |ty: &DataType| matches!(ty, DataType::Date32 | DataType::Timestamp(..) | DataType::Null) || ty.is_string();
         let (times, rest) = match self {
-            Dates::Diff => (&args[1..], &args[..1]),
-            Dates::MonthsBetween | Dates::LastDay => (args, &args[..0]),
+            DateFunc::Diff => (&args[1..], &args[..1]),
+            DateFunc::MonthsBetween | DateFunc::LastDay => (args, &args[..0]),
             _ => (&args[..1], &args[1..]),
         };
         if let Some(other) = times.iter().find(|ty| !is_time(ty)) {
             return plan_err!("{} expects dates or timestamps, got {other}", self.name());
         }
         match rest {
-            [ty] if *self == Dates::Diff && !ty.is_string() => {
+            [ty] if *self == DateFunc::Diff && !ty.is_string() => {
                 plan_err!("date_diff expects a unit as its first argument, as in date_diff('day', from, to)")
             }
-            [ty] if *self != Dates::Diff && !(ty.is_integer() || ty.is_null()) => {
-                plan_err!("{} expects an integer number of {}", self.name(), if *self == Dates::AddMonths { "months" } else { "days" })
+            [ty] if *self != DateFunc::Diff && !(ty.is_integer() || ty.is_null()) => {
+                plan_err!(
+                    "{} expects an integer number of {}",
+                    self.name(),
+                    if *self == DateFunc::AddMonths { "months" } else { "days" }
+                )
             }
-            _ => Ok(self.shape().1),
+            _ => Ok(self.arity_and_return_type().1),
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let all_one = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let rows = if all_one { 1 } else { args.number_rows };
+        let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+        let rows = if all_scalars { 1 } else { args.number_rows };
         let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
         let found = self.compute(&arrays)?;
-        if all_one { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?)) } else { Ok(ColumnarValue::Array(found)) }
+        if all_scalars {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(found))
+        }
     }
 }
 
-impl Dates {
+impl DateFunc {
     fn compute(self, args: &[ArrayRef]) -> Result<ArrayRef> {
-        if self == Dates::Diff {
-            let (units, from, to) = (cast_strict(&args[0], &DataType::Utf8)?, times(&args[1])?, times(&args[2])?);
+        if self == DateFunc::Diff {
+            let (units, from, to) =
+                (cast_strict(&args[0], &DataType::Utf8)?, to_epoch_micros(&args[1])?, to_epoch_micros(&args[2])?);
             let units = units.as_string::<i32>();
             let count = |row: usize| -> Result<Option<i64>> {
                 match (units.is_valid(row), from[row], to[row]) {
-                    (true, Some(from), Some(to)) => Ok(Some(steps(units.value(row), to)? - steps(units.value(row), from)?)),
+                    (true, Some(from), Some(to)) => {
+                        Ok(Some(period_index(units.value(row), to)? - period_index(units.value(row), from)?))
+                    }
                     _ => Ok(None),
                 }
             };
             return Ok(Arc::new((0..units.len()).map(count).collect::<Result<Int64Array>>()?));
         }
-        let first = times(&args[0])?;
-        if self == Dates::MonthsBetween {
-            let pairs = first.into_iter().zip(times(&args[1])?);
-            return Ok(Arc::new(pairs.map(|(to, from)| months_between(moment(to?)?, moment(from?)?)).collect::<Float64Array>()));
+        let first = to_epoch_micros(&args[0])?;
+        if self == DateFunc::MonthsBetween {
+            let pairs = first.into_iter().zip(to_epoch_micros(&args[1])?);
+            return Ok(Arc::new(
+                pairs.map(|(to, from)| months_between(to_datetime(to?)?, to_datetime(from?)?)).collect::<Float64Array>(),
+            ));
         }
         let counts: Vec<Option<i64>> = match args.get(1) {
             Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
             None => vec![Some(0); first.len()],
         };
         let moved = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
-            let (Some(day), Some(count)) = (time.and_then(moment).map(|at| at.date()), count) else { return Ok(None) };
-            match self.moved(day, count) {
+            let (Some(day), Some(count)) = (time.and_then(to_datetime).map(|at| at.date()), count) else { return Ok(None) };
+            match self.shift_date(day, count) {
                 Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
                 None => exec_err!("{}({day}, {count}) is outside the supported date range", self.name()),
             }
@@ -128,11 +140,11 @@ impl Dates {
         Ok(Arc::new(first.into_iter().zip(counts).map(moved).collect::<Result<Date32Array>>()?))
     }
 
-    fn moved(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
+    fn shift_date(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
         match self {
-            Dates::AddDays => day.checked_add_signed(chrono::Duration::try_days(count)?),
-            Dates::SubDays => day.checked_sub_signed(chrono::Duration::try_days(count)?),
-            Dates::AddMonths => {
+            DateFunc::AddDays => day.checked_add_signed(chrono::Duration::try_days(count)?),
+            DateFunc::SubDays => day.checked_sub_signed(chrono::Duration::try_days(count)?),
+            DateFunc::AddMonths => {
                 let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
                 if count < 0 { day.checked_sub_months(months) } else { day.checked_add_months(months) }
             }
@@ -142,40 +154,41 @@ impl Dates {
 }
 
 /// Converts dates, timestamps or strings to microseconds since the Unix epoch.
-fn times(values: &ArrayRef) -> Result<Vec<Option<i64>>> {
+fn to_epoch_micros(values: &ArrayRef) -> Result<Vec<Option<i64>>> {
     let zone = if let DataType::Timestamp(_, zone) = values.data_type() { zone.clone() } else { None };
     let times = cast_strict(values, &DataType::Timestamp(TimeUnit::Microsecond, zone))?;
     Ok(times.as_primitive::<TimestampMicrosecondType>().iter().collect())
 }
 
-fn moment(micros: i64) -> Option<NaiveDateTime> {
+fn to_datetime(micros: i64) -> Option<NaiveDateTime> {
     Some(chrono::DateTime::from_timestamp_micros(micros)?.naive_utc())
 }
 
 /// Returns the index of the `unit` period that contains the timestamp. Fixed-length units are counted from the Unix
 /// epoch, and weeks start on Monday.
-fn steps(unit: &str, micros: i64) -> Result<i64> {
+fn period_index(unit: &str, micros: i64) -> Result<i64> {
     let lower = unit.trim().to_ascii_lowercase();
     let name = lower.strip_suffix('s').filter(|name| name.len() > 2).unwrap_or(&lower);
-    let equal = |length: i64| Ok(micros.div_euclid(length));
-    let months = || match moment(micros) {
+    let fixed_length = |length: i64| Ok(micros.div_euclid(length));
+    let months = || match to_datetime(micros) {
         Some(at) => Ok(i64::from(at.year()) * 12 + i64::from(at.month0())),
         None => exec_err!("timestamp is outside the supported date range"),
     };
     match name {
         "microsecond" => Ok(micros),
-        "millisecond" => equal(1_000),
-        "second" => equal(SECOND),
-        "minute" => equal(60 * SECOND),
-        "hour" => equal(3_600 * SECOND),
-        "day" => equal(DAY),
+        "millisecond" => fixed_length(1_000),
+        "second" => fixed_length(SECOND),
+        "minute" => fixed_length(60 * SECOND),
+        "hour" => fixed_length(3_600 * SECOND),
+        "day" => fixed_length(DAY),
         // The first of January 1970 was a Thursday.
         "week" => Ok((micros + 3 * DAY).div_euclid(7 * DAY)),
         "month" => months(),
         "quarter" => Ok(months()?.div_euclid(3)),
         "year" => Ok(months()?.div_euclid(12)),
         _ => exec_err!(
-            "unknown time unit `{unit}`; expected year, quarter, month, week, day, hour, minute, second, millisecond or microsecond"
+            "unknown time unit `{unit}`; expected year, quarter, month, week, day, hour, minute, second, millisecond or \
+             microsecond"
         ),
     }
 }

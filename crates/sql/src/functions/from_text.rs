@@ -12,24 +12,23 @@ use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use serde::{Deserialize, Serialize};
+use sheaf_formats::batches::cast_strict;
+use sheaf_formats::{text, types, vectors};
 use sheaf_job::CsvOptions;
-
-use crate::batches::cast_strict;
-use crate::{text, types, vectors};
 
 /// The `from_text` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct FromText;
+pub(super) struct FromTextFunc;
 
 /// Returns the shared `from_text` UDF.
 pub(crate) fn from_text() -> Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(FromText)));
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(FromTextFunc)));
     Arc::clone(&FUNCTION)
 }
 
 /// Describes how to convert a column: its name, target type and CSV options.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct How {
+pub(crate) struct ConversionSpec {
     /// The column name.
     pub(crate) column: String,
     /// The name of the target type.
@@ -38,10 +37,12 @@ pub(crate) struct How {
     pub(crate) csv: CsvOptions,
 }
 
-impl How {
-    fn of(argument: Option<&ScalarValue>) -> Result<(How, DataType)> {
-        let Some(ScalarValue::Utf8(Some(how))) = argument else { return plan_err!("from_text expects a string and a JSON conversion specification") };
-        let read = serde_json::from_str::<How>(how).ok().and_then(|how| Some((types::parse(&how.kind)?, how)));
+impl ConversionSpec {
+    fn parse(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
+        let Some(ScalarValue::Utf8(Some(how))) = argument else {
+            return plan_err!("from_text expects a string and a JSON conversion specification");
+        };
+        let read = serde_json::from_str::<ConversionSpec>(how).ok().and_then(|how| Some((types::parse(&how.kind)?, how)));
         match read {
             Some((kind, how)) => Ok((how, kind)),
             None => plan_err!("from_text got an invalid conversion specification: `{how}`"),
@@ -49,7 +50,7 @@ impl How {
     }
 }
 
-impl ScalarUDFImpl for FromText {
+impl ScalarUDFImpl for FromTextFunc {
     fn name(&self) -> &str {
         "from_text"
     }
@@ -64,22 +65,25 @@ impl ScalarUDFImpl for FromText {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let (_, kind) = How::of(args.scalar_arguments.get(1).copied().flatten())?;
+        let (_, kind) = ConversionSpec::parse(args.scalar_arguments.get(1).copied().flatten())?;
         Ok(Arc::new(Field::new(self.name(), kind, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [texts, ColumnarValue::Scalar(how)] = args.args.as_slice() else { return exec_err!("from_text takes two arguments") };
-        let (how, kind) = How::of(Some(how))?;
+        let (how, kind) = ConversionSpec::parse(Some(how))?;
         let read = |texts: &ArrayRef| {
             if let Some(vectors) = texts.as_struct_opt() {
-                return vectors::dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", how.column));
+                return vectors::to_dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", how.column));
             }
             // A binary column may contain bytes that are not valid UTF-8.
             let Ok(texts) = cast_strict(texts, &DataType::Utf8) else {
-                return exec_err!("column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0})", how.column);
+                return exec_err!(
+                    "column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0})",
+                    how.column
+                );
             };
-            match text::values(&texts, &how.column, &kind, &how.csv) {
+            match text::parse_column(&texts, &how.column, &kind, &how.csv) {
                 Ok(values) => Ok(values),
                 Err((_, message)) => exec_err!("{message}"),
             }

@@ -9,21 +9,20 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{DataFusionError, Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use sheaf_formats::batches::cast_strict;
+use sheaf_formats::rowid::RowValues;
+use sheaf_formats::types;
 use sheaf_learn::hash::ValueHasher;
-use sheaf_learn::philox::Stream;
-
-use crate::batches::cast_strict;
-use crate::rowid::RowValues;
-use crate::types;
+use sheaf_learn::philox::RandomStream;
 
 /// The function name, which also identifies its random stream.
 const PURPOSE: &str = "hash_random";
 
 /// The `hash_random` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(super) struct HashRandom;
+pub(super) struct HashRandomFunc;
 
-impl ScalarUDFImpl for HashRandom {
+impl ScalarUDFImpl for HashRandomFunc {
     fn name(&self) -> &str {
         PURPOSE
     }
@@ -51,8 +50,8 @@ impl ScalarUDFImpl for HashRandom {
         let scalar = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
         let rows = if scalar { 1 } else { args.number_rows };
         let [seed, keys @ ..] = args.args.as_slice() else { return exec_err!("hash_random takes a seed and a key") };
-        let keys = keys.iter().map(|k| key(k, rows)).collect::<Result<Vec<_>>>()?;
-        let drawn = draw(&cast_strict(&seed.to_array(rows)?, &DataType::Int64)?, &keys, rows)?;
+        let keys = keys.iter().map(|k| cast_key(k, rows)).collect::<Result<Vec<_>>>()?;
+        let drawn = sample_uniform(&cast_strict(&seed.to_array(rows)?, &DataType::Int64)?, &keys, rows)?;
         match scalar {
             true => Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&drawn, 0)?)),
             false => Ok(ColumnarValue::Array(Arc::new(drawn))),
@@ -61,7 +60,7 @@ impl ScalarUDFImpl for HashRandom {
 }
 
 /// Casts a key column to the type in which prepared columns are hashed. A column of type `Null` is cast to `Int64`.
-fn key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
+fn cast_key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
     let array = value.to_array(rows)?;
     let data_type = if array.data_type().is_null() { Some(DataType::Int64) } else { types::prepared_type(array.data_type()) };
     match data_type {
@@ -70,17 +69,17 @@ fn key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
     }
 }
 
-fn draw(seeds: &ArrayRef, keys: &[ArrayRef], rows: usize) -> Result<Float64Array> {
+fn sample_uniform(seeds: &ArrayRef, keys: &[ArrayRef], rows: usize) -> Result<Float64Array> {
     let values = RowValues::new(keys).map_err(|e| DataFusionError::External(Box::new(e)))?;
     let seeds = seeds.as_primitive::<Int64Type>();
-    let (mut hasher, mut stream) = (ValueHasher::new(), (0, Stream::new(0, PURPOSE, 0, 0)));
+    let (mut hasher, mut stream) = (ValueHasher::new(), (0, RandomStream::new(0, PURPOSE, 0, 0)));
     let number = |row: usize| {
         if seeds.is_null(row) {
             return None;
         }
         let seed = seeds.value(row) as u64;
         if seed != stream.0 {
-            stream = (seed, Stream::new(seed, PURPOSE, 0, 0));
+            stream = (seed, RandomStream::new(seed, PURPOSE, 0, 0));
         }
         Some(stream.1.uniform(values.hash(&mut hasher, row)))
     };
@@ -93,32 +92,32 @@ mod tests {
     use super::*;
     use arrow::array::{Int32Array, Int64Array, LargeStringArray, StringArray};
 
-    fn drawn(seed: i64, keys: &[ArrayRef]) -> Vec<f64> {
+    fn sample(seed: i64, keys: &[ArrayRef]) -> Vec<f64> {
         let rows = keys[0].len();
         let seeds: ArrayRef = Arc::new(Int64Array::from(vec![seed; rows]));
-        let keys: Vec<_> = keys.iter().map(|k| key(&ColumnarValue::Array(Arc::clone(k)), rows).unwrap()).collect();
-        draw(&seeds, &keys, rows).unwrap().values().to_vec()
+        let keys: Vec<_> = keys.iter().map(|k| cast_key(&ColumnarValue::Array(Arc::clone(k)), rows).unwrap()).collect();
+        sample_uniform(&seeds, &keys, rows).unwrap().values().to_vec()
     }
 
     #[test]
-    fn it_depends_on_seed_and_values_alone() {
+    fn depends_only_on_seed_and_key_values() {
         let narrow: ArrayRef = Arc::new(Int32Array::from((0..1000).collect::<Vec<_>>()));
         let wide: ArrayRef = Arc::new(Int64Array::from((0..1000).collect::<Vec<_>>()));
-        let (a, b) = (drawn(7, &[narrow]), drawn(7, &[Arc::clone(&wide)]));
+        let (a, b) = (sample(7, &[narrow]), sample(7, &[Arc::clone(&wide)]));
         assert_eq!(a, b);
-        assert_ne!(a, drawn(8, &[wide]));
+        assert_ne!(a, sample(8, &[wide]));
         assert!(a.iter().all(|x| (0.0..1.0).contains(x)));
         let mean = a.iter().sum::<f64>() / 1000.0;
         assert!((mean - 0.5).abs() < 0.03, "{mean}");
     }
 
     #[test]
-    fn the_numbers_are_pinned() {
+    fn matches_golden_values() {
         let ids: ArrayRef = Arc::new(Int64Array::from(vec![0, 1, 2]));
-        assert_eq!(drawn(7, &[ids]), [0.6405036926443692, 0.43980387596343606, 0.619950431626818]);
+        assert_eq!(sample(7, &[ids]), [0.6405036926443692, 0.43980387596343606, 0.619950431626818]);
         let text: ArrayRef = Arc::new(StringArray::from(vec!["a", "b"]));
         let large: ArrayRef = Arc::new(LargeStringArray::from(vec!["a", "b"]));
-        assert_eq!(drawn(1, &[Arc::clone(&text)]), drawn(1, &[large]));
-        assert_ne!(drawn(1, &[Arc::clone(&text), Arc::clone(&text)]), drawn(1, &[text]));
+        assert_eq!(sample(1, &[Arc::clone(&text)]), sample(1, &[large]));
+        assert_ne!(sample(1, &[Arc::clone(&text), Arc::clone(&text)]), sample(1, &[text]));
     }
 }

@@ -11,18 +11,17 @@ use arrow::datatypes::{DataType, Float64Type, TimeUnit, TimestampNanosecondType}
 use arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
-use sheaf_job::features::zone::Zone;
-
-use crate::batches::in_range;
+use sheaf_formats::batches::saturating_to_nanos;
+use sheaf_job::features::zone::TimeZoneSpec;
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
 /// The supported range: the start of 1678 up to the start of 2262. Within it, adding a time zone offset cannot overflow
 /// a nanosecond timestamp.
-const FIRST: i64 = -9_214_560_000 * SECOND_NS;
-const END: i64 = 9_214_646_400 * SECOND_NS;
+const RANGE_START: i64 = -9_214_560_000 * SECOND_NS;
+const RANGE_END: i64 = 9_214_646_400 * SECOND_NS;
 /// The timestamp assigned to events from 2262 on. It is later than every row in every time zone.
-const NEVER: i64 = END + 2 * DAY_SECONDS * SECOND_NS;
+const NEVER: i64 = RANGE_END + 2 * DAY_SECONDS * SECOND_NS;
 
 /// All history functions.
 pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
@@ -91,7 +90,7 @@ impl ScalarUDFImpl for HistoryFunction {
         };
         let text = constant(1).and_then(ScalarValue::try_as_str).flatten().ok_or_else(misused)?;
         let values = args.args[0].to_array(args.number_rows)?;
-        let zone = || Zone::read(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
+        let zone = || TimeZoneSpec::parse(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
         let result: ArrayRef = match (self, constant(2)) {
             (Self::Seconds, _) => check_seconds(values, text)?,
             (Self::Key, _) => check_key(&values, text).map(|()| values)?,
@@ -103,7 +102,7 @@ impl ScalarUDFImpl for HistoryFunction {
             }
             (Self::Shift, Some(ScalarValue::Int64(Some(days)))) => {
                 let (zone, length) = (zone()?, days.saturating_mul(DAY_SECONDS));
-                let shift = |second: i64| i64::from(zone.ahead(second) - zone.ahead(second.saturating_sub(length)));
+                let shift = |second: i64| i64::from(zone.utc_offset(second) - zone.utc_offset(second.saturating_sub(length)));
                 let shifts: Int64Array = to_nanoseconds(&values)?.unary(|time| shift(time.div_euclid(SECOND_NS)));
                 Arc::new(shifts)
             }
@@ -115,7 +114,8 @@ impl ScalarUDFImpl for HistoryFunction {
 
 /// Returns dates or timestamps as nanoseconds, saturated at the ends of their range.
 fn to_nanoseconds(values: &ArrayRef) -> Result<TimestampNanosecondArray> {
-    let times = in_range(values).ok_or_else(|| exec_datafusion_err!("{} is not a date or timestamp", values.data_type()))?;
+    let times =
+        saturating_to_nanos(values).ok_or_else(|| exec_datafusion_err!("{} is not a date or timestamp", values.data_type()))?;
     Ok(times.as_primitive::<TimestampNanosecondType>().clone().with_timezone_opt(None::<Arc<str>>))
 }
 
@@ -123,11 +123,11 @@ fn to_nanoseconds(values: &ArrayRef) -> Result<TimestampNanosecondArray> {
 /// row's window.
 fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<TimestampNanosecondArray> {
     let times = to_nanoseconds(values)?;
-    if times.values().iter().all(|time| (FIRST..END).contains(time)) {
+    if times.values().iter().all(|time| (RANGE_START..RANGE_END).contains(time)) {
         return Ok(times);
     }
-    match times.iter().position(|time| time.is_some_and(|time| time < FIRST || (time >= END && !is_event))) {
-        None => Ok(times.unary(|time| if time >= END { NEVER } else { time.max(FIRST) })),
+    match times.iter().position(|time| time.is_some_and(|time| time < RANGE_START || (time >= RANGE_END && !is_event))) {
+        None => Ok(times.unary(|time| if time >= RANGE_END { NEVER } else { time.max(RANGE_START) })),
         Some(row) => {
             let value = array_value_to_string(values.as_ref(), row)?;
             let fix = if is_event { "exclude such events with `where`" } else { "filter such rows out in a table with `sql`" };
@@ -149,7 +149,7 @@ fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
             && (1..=12).contains(&month)
             && (1..=31).contains(&day)
     };
-    let supported = (FIRST / SECOND_NS) as f64..(END / SECOND_NS) as f64;
+    let supported = (RANGE_START / SECOND_NS) as f64..(RANGE_END / SECOND_NS) as f64;
     let wide = cast(&times, &DataType::Float64)?;
     let numbers = wide.as_primitive::<Float64Type>();
     for number in numbers.iter().flatten().filter(|number| !number.is_nan()) {
@@ -175,20 +175,21 @@ fn check_key(keys: &ArrayRef, label: &str) -> Result<()> {
     match wide.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
         None => Ok(()),
         Some(key) => exec_err!(
-            "{label} contains the key {key}, but one side of `history` has floating-point keys, which cannot distinguish integers of 2^{digits} or more; store the keys of both tables as integers or strings"
+            "{label} contains the key {key}, but one side of `history` has floating-point keys, which cannot distinguish \
+             integers of 2^{digits} or more; store the keys of both tables as integers or strings"
         ),
     }
 }
 
 /// Returns the local date of an instant as its midnight in UTC. Both are in seconds.
-fn local_day(zone: Zone, second: i64) -> i64 {
-    (second + i64::from(zone.ahead(second))).div_euclid(DAY_SECONDS) * DAY_SECONDS
+fn local_day(zone: TimeZoneSpec, second: i64) -> i64 {
+    (second + i64::from(zone.utc_offset(second))).div_euclid(DAY_SECONDS) * DAY_SECONDS
 }
 
 /// Returns the first instant of a local date, which is given as its midnight in UTC. Both are in seconds.
-fn local_midnight(zone: Zone, day: i64) -> i64 {
+fn local_midnight(zone: TimeZoneSpec, day: i64) -> i64 {
     // Some zones change their clocks at midnight, which then occurs twice or not at all.
-    let [before, after] = [day - DAY_SECONDS, day + DAY_SECONDS].map(|second| day - i64::from(zone.ahead(second)));
+    let [before, after] = [day - DAY_SECONDS, day + DAY_SECONDS].map(|second| day - i64::from(zone.utc_offset(second)));
     let (early, late) = (before.min(after), before.max(after));
     if local_day(zone, early) == day { early } else { late }
 }

@@ -9,13 +9,12 @@ use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Int64Type, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
-
-use crate::batches::cast_strict;
+use sheaf_formats::batches::cast_strict;
 
 const DAY_NS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;
 /// The result type, which is wide enough for any interval.
-const LENGTH: DataType = DataType::Decimal128(38, 0);
+const LENGTH_TYPE: DataType = DataType::Decimal128(38, 0);
 
 /// The `interval_length` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -39,7 +38,7 @@ impl ScalarUDFImpl for IntervalLength {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match args {
-            [DataType::Interval(_) | DataType::Duration(_) | DataType::Null] => Ok(LENGTH),
+            [DataType::Interval(_) | DataType::Duration(_) | DataType::Null] => Ok(LENGTH_TYPE),
             _ => plan_err!("interval_length expects an interval or a duration"),
         }
     }
@@ -47,16 +46,16 @@ impl ScalarUDFImpl for IntervalLength {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.as_slice() {
             [ColumnarValue::Scalar(value)] => {
-                let lengths = lengths(&value.to_array()?)?;
+                let lengths = lengths_in_nanos(&value.to_array()?)?;
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&lengths, 0)?))
             }
-            [ColumnarValue::Array(values)] => Ok(ColumnarValue::Array(lengths(values)?)),
+            [ColumnarValue::Array(values)] => Ok(ColumnarValue::Array(lengths_in_nanos(values)?)),
             _ => exec_err!("interval_length takes one argument"),
         }
     }
 }
 
-fn lengths(values: &ArrayRef) -> Result<ArrayRef> {
+fn lengths_in_nanos(values: &ArrayRef) -> Result<ArrayRef> {
     let lengths: Decimal128Array = match values.data_type() {
         DataType::Null => Decimal128Array::new_null(values.len()),
         DataType::Duration(unit) => {
@@ -73,7 +72,7 @@ fn lengths(values: &ArrayRef) -> Result<ArrayRef> {
             .unary(|i| (i128::from(i.months) * MONTH_DAYS + i128::from(i.days)) * DAY_NS + i128::from(i.nanoseconds)),
         other => return exec_err!("{other} is not an interval type"),
     };
-    Ok(Arc::new(lengths.with_data_type(LENGTH)))
+    Ok(Arc::new(lengths.with_data_type(LENGTH_TYPE)))
 }
 
 #[cfg(test)]
@@ -84,8 +83,8 @@ mod tests {
 
     use super::*;
 
-    fn of(values: ArrayRef) -> Vec<Option<i128>> {
-        lengths(&values).unwrap().as_primitive::<Decimal128Type>().iter().collect()
+    fn lengths_of(values: ArrayRef) -> Vec<Option<i128>> {
+        lengths_in_nanos(&values).unwrap().as_primitive::<Decimal128Type>().iter().collect()
     }
 
     #[test]
@@ -94,8 +93,11 @@ mod tests {
         let most = IntervalMonthDayNano::new(i32::MAX, i32::MAX, i64::MAX);
         let intervals = [Some(IntervalMonthDayNano::new(1, -2, 5)), None, Some(most)];
         let longest = (i128::from(i32::MAX) * 31) * day + i128::from(i64::MAX);
-        assert_eq!(of(Arc::new(IntervalMonthDayNanoArray::from_iter(intervals))), [Some(28 * day + 5), None, Some(longest)]);
-        assert_eq!(of(Arc::new(IntervalYearMonthArray::from(vec![12]))), [Some(360 * day)]);
-        assert_eq!(of(Arc::new(DurationSecondArray::from(vec![i64::MAX]))), [Some(i128::from(i64::MAX) * 1_000_000_000)]);
+        assert_eq!(
+            lengths_of(Arc::new(IntervalMonthDayNanoArray::from_iter(intervals))),
+            [Some(28 * day + 5), None, Some(longest)]
+        );
+        assert_eq!(lengths_of(Arc::new(IntervalYearMonthArray::from(vec![12]))), [Some(360 * day)]);
+        assert_eq!(lengths_of(Arc::new(DurationSecondArray::from(vec![i64::MAX]))), [Some(i128::from(i64::MAX) * 1_000_000_000)]);
     }
 }

@@ -15,73 +15,73 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl,
 use sheaf_learn::math;
 
 /// A kernel of one argument. It takes a whole array so that the scalar function can be inlined into the loop.
-type One = fn(&Float64Array) -> Float64Array;
+type UnaryKernel = fn(&Float64Array) -> Float64Array;
 /// A kernel of two arguments.
-type Two = fn(&Float64Array, &Float64Array) -> Result<Float64Array, ArrowError>;
+type BinaryKernel = fn(&Float64Array, &Float64Array) -> Result<Float64Array, ArrowError>;
 
 /// All math functions.
-pub(super) const FUNCTIONS: [Math; 23] = [
-    one("acos", |x| unary(x, math::acos)),
-    one("acosh", |x| unary(x, math::acosh)),
-    one("asin", |x| unary(x, math::asin)),
-    one("asinh", |x| unary(x, math::asinh)),
-    one("atan", |x| unary(x, math::atan)),
-    two("atan2", |y, x| binary(y, x, math::atan2)),
-    one("atanh", |x| unary(x, math::atanh)),
-    one("cbrt", |x| unary(x, math::cbrt)),
-    one("cos", |x| unary(x, math::cos)),
-    one("cosh", |x| unary(x, math::cosh)),
-    one("cot", |x| unary(x, math::cot)),
-    one("exp", |x| unary(x, math::exp)),
-    one("expm1", |x| unary(x, math::expm1)),
-    one("ln", |x| unary(x, math::ln)),
+pub(super) const MATH_FUNCTIONS: [MathFunc; 23] = [
+    unary_func("acos", |x| unary(x, math::acos)),
+    unary_func("acosh", |x| unary(x, math::acosh)),
+    unary_func("asin", |x| unary(x, math::asin)),
+    unary_func("asinh", |x| unary(x, math::asinh)),
+    unary_func("atan", |x| unary(x, math::atan)),
+    binary_func("atan2", |y, x| binary(y, x, math::atan2)),
+    unary_func("atanh", |x| unary(x, math::atanh)),
+    unary_func("cbrt", |x| unary(x, math::cbrt)),
+    unary_func("cos", |x| unary(x, math::cos)),
+    unary_func("cosh", |x| unary(x, math::cosh)),
+    unary_func("cot", |x| unary(x, math::cot)),
+    unary_func("exp", |x| unary(x, math::exp)),
+    unary_func("expm1", |x| unary(x, math::expm1)),
+    unary_func("ln", |x| unary(x, math::ln)),
     // `log(x)` with one argument uses base 10.
-    Math { one: Some(|x| unary(x, math::log10)), ..two("log", |base, x| binary(base, x, math::log)) },
-    one("log10", |x| unary(x, math::log10)),
-    one("log1p", |x| unary(x, math::log1p)),
-    one("log2", |x| unary(x, math::log2)),
-    Math { alias: Some("pow"), ..two("power", |x, y| binary(x, y, math::pow)) },
-    one("sin", |x| unary(x, math::sin)),
-    one("sinh", |x| unary(x, math::sinh)),
-    one("tan", |x| unary(x, math::tan)),
-    one("tanh", |x| unary(x, math::tanh)),
+    MathFunc { unary_kernel: Some(|x| unary(x, math::log10)), ..binary_func("log", |base, x| binary(base, x, math::log)) },
+    unary_func("log10", |x| unary(x, math::log10)),
+    unary_func("log1p", |x| unary(x, math::log1p)),
+    unary_func("log2", |x| unary(x, math::log2)),
+    MathFunc { alias: Some("pow"), ..binary_func("power", |x, y| binary(x, y, math::pow)) },
+    unary_func("sin", |x| unary(x, math::sin)),
+    unary_func("sinh", |x| unary(x, math::sinh)),
+    unary_func("tan", |x| unary(x, math::tan)),
+    unary_func("tanh", |x| unary(x, math::tanh)),
 ];
 
 /// A math function with a unary kernel, a binary kernel, or both.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Math {
+pub(super) struct MathFunc {
     name: &'static str,
     alias: Option<&'static str>,
-    one: Option<One>,
-    two: Option<Two>,
+    unary_kernel: Option<UnaryKernel>,
+    binary_kernel: Option<BinaryKernel>,
 }
 
-const fn one(name: &'static str, kernel: One) -> Math {
-    Math { name, alias: None, one: Some(kernel), two: None }
+const fn unary_func(name: &'static str, kernel: UnaryKernel) -> MathFunc {
+    MathFunc { name, alias: None, unary_kernel: Some(kernel), binary_kernel: None }
 }
 
-const fn two(name: &'static str, kernel: Two) -> Math {
-    Math { name, alias: None, one: None, two: Some(kernel) }
+const fn binary_func(name: &'static str, kernel: BinaryKernel) -> MathFunc {
+    MathFunc { name, alias: None, unary_kernel: None, binary_kernel: Some(kernel) }
 }
 
-impl PartialEq for Math {
+impl PartialEq for MathFunc {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
 }
 
-impl Eq for Math {}
+impl Eq for MathFunc {}
 
-impl Hash for Math {
+impl Hash for MathFunc {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
     }
 }
 
-impl Math {
+impl MathFunc {
     fn apply(&self, args: &[ArrayRef]) -> Result<Float64Array> {
         let numbers = |x: &ArrayRef| x.as_primitive::<Float64Type>().clone();
-        match (args, self.one, self.two) {
+        match (args, self.unary_kernel, self.binary_kernel) {
             ([x], Some(kernel), _) => Ok(kernel(&numbers(x))),
             ([a, b], _, Some(kernel)) => Ok(kernel(&numbers(a), &numbers(b))?),
             _ => internal_err!("{} does not take {} arguments", self.name, args.len()),
@@ -89,27 +89,27 @@ impl Math {
     }
 }
 
-fn numbers(counts: &[usize]) -> Signature {
+fn float_signature(counts: &[usize]) -> Signature {
     let exact = |n: &usize| TypeSignature::Exact(vec![DataType::Float64; *n]);
     Signature::one_of(counts.iter().map(exact).collect(), Volatility::Immutable)
 }
 
-impl ScalarUDFImpl for Math {
+impl ScalarUDFImpl for MathFunc {
     fn name(&self) -> &str {
         self.name
     }
 
     fn aliases(&self) -> &[String] {
         static POW: LazyLock<Vec<String>> =
-            LazyLock::new(|| FUNCTIONS.iter().filter_map(|f| f.alias).map(str::to_owned).collect());
+            LazyLock::new(|| MATH_FUNCTIONS.iter().filter_map(|f| f.alias).map(str::to_owned).collect());
         if self.alias.is_some() { &POW } else { &[] }
     }
 
     fn signature(&self) -> &Signature {
-        static ONE: LazyLock<Signature> = LazyLock::new(|| numbers(&[1]));
-        static TWO: LazyLock<Signature> = LazyLock::new(|| numbers(&[2]));
-        static BOTH: LazyLock<Signature> = LazyLock::new(|| numbers(&[1, 2]));
-        match (self.one, self.two) {
+        static ONE: LazyLock<Signature> = LazyLock::new(|| float_signature(&[1]));
+        static TWO: LazyLock<Signature> = LazyLock::new(|| float_signature(&[2]));
+        static BOTH: LazyLock<Signature> = LazyLock::new(|| float_signature(&[1, 2]));
+        match (self.unary_kernel, self.binary_kernel) {
             (Some(_), Some(_)) => &BOTH,
             (None, _) => &TWO,
             _ => &ONE,

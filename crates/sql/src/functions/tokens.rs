@@ -10,17 +10,16 @@ use arrow::array::{Array, ArrayRef, AsArray, ListBuilder, StringArray, StringBui
 use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
-use sheaf_job::features::words::language;
-use sheaf_learn::text::{Analysis, Analyzer, LONGEST, to_nfc};
-
-use crate::batches::cast_strict;
+use sheaf_formats::batches::cast_strict;
+use sheaf_job::features::words::language_stop_words;
+use sheaf_learn::text::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
 
 /// All text functions.
-pub(super) const TOKENS: [Tokens; 3] = [Tokens::Tokenize, Tokens::Ngrams, Tokens::RemoveStopWords];
+pub(super) const TOKEN_FUNCTIONS: [TokenFunc; 3] = [TokenFunc::Tokenize, TokenFunc::Ngrams, TokenFunc::RemoveStopWords];
 
 /// A text function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Tokens {
+pub(super) enum TokenFunc {
     /// `tokenize(text)`, `tokenize(text, pattern)`.
     Tokenize,
     /// `ngrams(words, n)`.
@@ -29,16 +28,16 @@ pub(super) enum Tokens {
     RemoveStopWords,
 }
 
-fn words() -> DataType {
+fn word_list_type() -> DataType {
     DataType::List(Arc::new(Field::new_list_field(DataType::Utf8, true)))
 }
 
-impl ScalarUDFImpl for Tokens {
+impl ScalarUDFImpl for TokenFunc {
     fn name(&self) -> &str {
         match self {
-            Tokens::Tokenize => "tokenize",
-            Tokens::Ngrams => "ngrams",
-            Tokens::RemoveStopWords => "remove_stop_words",
+            TokenFunc::Tokenize => "tokenize",
+            TokenFunc::Ngrams => "ngrams",
+            TokenFunc::RemoveStopWords => "remove_stop_words",
         }
     }
 
@@ -46,61 +45,68 @@ impl ScalarUDFImpl for Tokens {
         static SOME: LazyLock<Signature> =
             LazyLock::new(|| Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable));
         static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
-        if *self == Tokens::Tokenize { &SOME } else { &TWO }
+        if *self == TokenFunc::Tokenize { &SOME } else { &TWO }
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         let is_text = |ty: &DataType| ty.is_string() || ty.is_null();
         let is_list = |ty: &DataType| matches!(ty, DataType::List(item) if is_text(item.data_type())) || ty.is_null();
         match (self, args) {
-            (Tokens::Tokenize, args) if args.iter().all(is_text) => Ok(words()),
-            (Tokens::Ngrams, [list, n]) if is_list(list) && n.is_integer() => Ok(words()),
-            (Tokens::RemoveStopWords, [list, name]) if is_list(list) && is_text(name) => Ok(words()),
-            (Tokens::Tokenize, _) => {
+            (TokenFunc::Tokenize, args) if args.iter().all(is_text) => Ok(word_list_type()),
+            (TokenFunc::Ngrams, [list, n]) if is_list(list) && n.is_integer() => Ok(word_list_type()),
+            (TokenFunc::RemoveStopWords, [list, name]) if is_list(list) && is_text(name) => Ok(word_list_type()),
+            (TokenFunc::Tokenize, _) => {
                 plan_err!("tokenize expects a string and an optional token pattern, as in tokenize(text, '\\w+')")
             }
-            (Tokens::Ngrams, _) => plan_err!("ngrams expects a list of words and an integer, as in ngrams(tokenize(text), 2)"),
-            (Tokens::RemoveStopWords, _) => {
-                plan_err!("remove_stop_words expects a list of words and a language, as in remove_stop_words(tokenize(text), 'english')")
+            (TokenFunc::Ngrams, _) => plan_err!("ngrams expects a list of words and an integer, as in ngrams(tokenize(text), 2)"),
+            (TokenFunc::RemoveStopWords, _) => {
+                plan_err!(
+                    "remove_stop_words expects a list of words and a language, as in remove_stop_words(tokenize(text), \
+                     'english')"
+                )
             }
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let all_one = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let rows = if all_one { 1 } else { args.number_rows };
+        let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+        let rows = if all_scalars { 1 } else { args.number_rows };
         let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
         let found = match self {
-            Tokens::Tokenize => tokenize(&arrays)?,
-            Tokens::Ngrams => ngrams(&arrays)?,
-            Tokens::RemoveStopWords => remove_stop_words(&arrays)?,
+            TokenFunc::Tokenize => tokenize(&arrays)?,
+            TokenFunc::Ngrams => ngrams(&arrays)?,
+            TokenFunc::RemoveStopWords => remove_stop_words(&arrays)?,
         };
-        if all_one { Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?)) } else { Ok(ColumnarValue::Array(found)) }
+        if all_scalars {
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
+        } else {
+            Ok(ColumnarValue::Array(found))
+        }
     }
 }
 
 /// Builds a column of word lists.
-type Lists = ListBuilder<StringBuilder>;
+type WordListBuilder = ListBuilder<StringBuilder>;
 
 fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
     let texts = cast_strict(&args[0], &DataType::Utf8)?;
     let patterns = args.get(1).map(|patterns| cast_strict(patterns, &DataType::Utf8)).transpose()?;
     let patterns = patterns.as_ref().map(|patterns| patterns.as_string::<i32>());
-    let (mut ready, mut out) = (HashMap::<Option<&str>, Analyzer>::new(), Lists::new(StringBuilder::new()));
+    let (mut analyzers, mut out) = (HashMap::<Option<&str>, TextAnalyzer>::new(), WordListBuilder::new(StringBuilder::new()));
     for (row, text) in texts.as_string::<i32>().iter().enumerate() {
         let pattern = patterns.filter(|patterns| patterns.is_valid(row)).map(|patterns| patterns.value(row));
         let Some(text) = text.filter(|_| pattern.is_some() == patterns.is_some()) else {
             out.append_null();
             continue;
         };
-        let analyzer = match ready.entry(pattern) {
-            Entry::Occupied(there) => there.into_mut(),
-            Entry::Vacant(place) => {
-                let analysis = Analysis { pattern: pattern.map(str::to_owned), ..Analysis::default() };
-                place.insert(Analyzer::new(&analysis).map_err(|e| exec_datafusion_err!("tokenize: {e}"))?)
+        let analyzer = match analyzers.entry(pattern) {
+            Entry::Occupied(occupied) => occupied.into_mut(),
+            Entry::Vacant(vacant) => {
+                let analysis = AnalyzerConfig { pattern: pattern.map(str::to_owned), ..AnalyzerConfig::default() };
+                vacant.insert(TextAnalyzer::new(&analysis).map_err(|e| exec_datafusion_err!("tokenize: {e}"))?)
             }
         };
-        analyzer.terms(text, |word| out.values().append_value(word));
+        analyzer.for_each_term(text, |word| out.values().append_value(word));
         out.append(true);
     }
     Ok(Arc::new(out.finish()))
@@ -108,19 +114,19 @@ fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
 
 /// Calls `each` to build the output list of every row. A row is null if its list is null or `is_valid` returns false
 /// for it.
-fn lists(
+fn map_word_lists(
     list: &ArrayRef,
-    is_there: impl Fn(usize) -> bool,
-    mut each: impl FnMut(usize, &StringArray, &mut Lists) -> Result<()>,
+    is_valid: impl Fn(usize) -> bool,
+    mut each: impl FnMut(usize, &StringArray, &mut WordListBuilder) -> Result<()>,
 ) -> Result<ArrayRef> {
-    let list = cast_strict(list, &words())?;
-    let (list, mut out) = (list.as_list::<i32>(), Lists::new(StringBuilder::new()));
+    let list = cast_strict(list, &word_list_type())?;
+    let (list, mut out) = (list.as_list::<i32>(), WordListBuilder::new(StringBuilder::new()));
     for row in 0..list.len() {
-        let is_there = list.is_valid(row) && is_there(row);
-        if is_there {
+        let is_valid = list.is_valid(row) && is_valid(row);
+        if is_valid {
             each(row, list.value(row).as_string::<i32>(), &mut out)?;
         }
-        out.append(is_there);
+        out.append(is_valid);
     }
     Ok(Arc::new(out.finish()))
 }
@@ -128,13 +134,13 @@ fn lists(
 fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
     let lengths = cast_strict(&args[1], &DataType::Int64)?;
     let lengths = lengths.as_primitive::<Int64Type>();
-    lists(
+    map_word_lists(
         &args[0],
         |row| lengths.is_valid(row),
         |row, words, out| {
             let n = lengths.value(row);
-            if !(1..=i64::from(LONGEST)).contains(&n) {
-                return exec_err!("the n-gram length must be between 1 and {LONGEST}, got {n}");
+            if !(1..=i64::from(MAX_NGRAM_WORDS)).contains(&n) {
+                return exec_err!("the n-gram length must be between 1 and {MAX_NGRAM_WORDS}, got {n}");
             }
             let words: Vec<&str> = words.iter().flatten().collect();
             words.windows(n as usize).for_each(|run| out.values().append_value(run.join(" ")));
@@ -147,15 +153,15 @@ fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
     let languages = cast_strict(&args[1], &DataType::Utf8)?;
     let languages = languages.as_string::<i32>();
     let mut normalized = HashMap::<&str, HashSet<Cow<'static, str>>>::new();
-    lists(
+    map_word_lists(
         &args[0],
         |row| languages.is_valid(row),
         |row, words, out| {
             let name = languages.value(row);
-            let Some(stop) = language(name) else { return exec_err!("no stop word list for language `{name}`") };
+            let Some(stop) = language_stop_words(name) else { return exec_err!("no stop word list for language `{name}`") };
             let stop = normalized.entry(name).or_insert_with(|| stop.iter().copied().map(to_nfc).collect());
-            let kept = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
-            kept.for_each(|word| out.values().append_value(word));
+            let remaining = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
+            remaining.for_each(|word| out.values().append_value(word));
             Ok(())
         },
     )

@@ -16,78 +16,78 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::physical_optimizer::pruning::{PruningPredicateBuilder, PruningStatistics};
 use datafusion::physical_plan::collect;
 use futures::future::BoxFuture;
-use sheaf_job::{Param, Table};
+use sheaf_formats::delta::LogStatistics;
+use sheaf_formats::table::{OpenTable, TablePartitions, planning_schema};
+use sheaf_formats::types::{self, ColumnSpec};
+use sheaf_job::{JobParam, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
 
-use crate::delta::LogStatistics;
-use crate::error::DataError;
-use crate::open_table::open_some;
+use crate::open_table::open_pruned;
 use crate::session::create_session;
-use crate::sql::mentions::{self, FILE, Mention};
-use crate::sql::{self, TableShape, ViewText};
-use crate::stores::Stores;
-use crate::table::{OpenTable, Partitions, planning_schema};
-use crate::types::{self, ColumnSpec};
+use crate::sql::partition_predicates::{self, FILE_INDEX_COLUMN, TableMention};
+use crate::sql::{self, SqlTable, SqlView};
 
 /// The query whose predicates are used for pruning, with its views and parameters.
-pub struct Question<'q> {
+pub struct PruningQuery<'q> {
     /// The text of the query.
     pub sql: &'q str,
     /// The views that the query may read.
-    pub views: &'q [ViewText],
+    pub views: &'q [SqlView],
     /// The values of the parameters.
-    pub params: &'q BTreeMap<String, Param>,
+    pub params: &'q BTreeMap<String, JobParam>,
     /// The value of `now()`, in nanoseconds since 1970.
     pub now_ns: i64,
     /// Tables that are also read outside this query, and so must not be pruned.
-    pub whole: Vec<String>,
+    pub unpruned_tables: Vec<String>,
 }
 
 /// Open tables with their names.
-type Opened = Vec<(String, OpenTable)>;
+type NamedTables = Vec<(String, OpenTable)>;
 
 /// Opens tables with only the files that a query may need.
-pub fn open_for<'a>(
-    stores: &'a Stores,
-    tables: &'a [&'a Table],
-    question: &'a Question<'a>,
-) -> BoxFuture<'a, Result<Opened, DataError>> {
+pub fn open_for_query<'a>(
+    stores: &'a StoreRegistry,
+    tables: &'a [&'a TableSpec],
+    query: &'a PruningQuery<'a>,
+) -> BoxFuture<'a, Result<NamedTables, DataError>> {
     // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
-        let (mut open, mut pruned) = (Opened::new(), Vec::new());
+        let (mut open, mut pruned) = (NamedTables::new(), Vec::new());
         for table in tables {
-            let sieve = Sieve::of(table, question);
-            let (some, left_out) = open_some(stores, table, sieve.as_ref()).await?;
-            if left_out > 0 {
-                pruned.push((open.len(), left_out));
+            let pruner = FilePruner::for_table(table, query);
+            let (opened, skipped) = open_pruned(stores, table, pruner.as_ref()).await?;
+            if skipped > 0 {
+                pruned.push((open.len(), skipped));
             }
-            open.push((table.name.clone(), some));
+            open.push((table.name.clone(), opened));
         }
         // If the query does not plan cleanly with the schemas of the remaining files, open the pruned tables in full.
-        let is_enough = pruned.is_empty() || question.fits(stores, &open).await;
-        for (at, left_out) in pruned {
-            let (name, table) = &mut open[at];
+        let is_enough = pruned.is_empty() || query.plans_cleanly(stores, &open).await;
+        for (index, skipped) in pruned {
+            let (name, table) = &mut open[index];
             if is_enough {
-                let all = left_out + table.files.len();
-                let told = format!("{left_out} of {all} files were skipped by partition pruning");
-                table.warnings.push(format!("tables.{name}: {told}; column types are inferred from the other files only"));
+                let all = skipped + table.files.len();
+                let warning = format!("{skipped} of {all} files were skipped by partition pruning");
+                table.warnings.push(format!("tables.{name}: {warning}; column types are inferred from the other files only"));
             } else {
-                *table = super::open(stores, tables[at]).await?;
+                *table = super::open_table(stores, tables[index]).await?;
             }
         }
         Ok(open)
     })
 }
 
-impl Question<'_> {
+impl PruningQuery<'_> {
     /// Returns whether the query plans over these schemas without errors or warnings. A warning, such as one about
     /// integer division, might not apply to the types of all files.
-    async fn fits(&self, stores: &Stores, open: &[(String, OpenTable)]) -> bool {
+    async fn plans_cleanly(&self, stores: &StoreRegistry, open: &[(String, OpenTable)]) -> bool {
         let mut shapes = Vec::new();
         for (name, table) in open {
-            shapes.push(TableShape { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
+            shapes.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
         let session = create_session(stores, self.now_ns);
-        let planned = sql::plan_question(&session, &shapes, self.views, self.sql, self.params, self.now_ns, "").await;
+        let planned = sql::plan_ad_hoc_query(&session, &shapes, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())
     }
 }
@@ -96,17 +96,18 @@ impl Question<'_> {
 ///
 /// That requires that there are no warnings, no column is entirely null, no column is also a partition column, and
 /// every column from the model's training is present with the same type.
-pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSpec]) -> bool {
-    let has = |name: &str, kind: &str| open.columns.iter().chain(in_paths).any(|own| own.name == name && own.kind == kind);
+pub(super) fn determines_schema(open: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
+    let has =
+        |name: &str, kind: &str| open.columns.iter().chain(partition_columns).any(|own| own.name == name && own.kind == kind);
     open.warnings.is_empty()
-        && !open.facts.nulls(open.columns.len()).contains(&Some(open.rows()))
-        && in_paths.iter().all(|column| open.column(&column.name).is_none())
+        && !open.stats.null_counts(open.columns.len()).contains(&Some(open.rows()))
+        && partition_columns.iter().all(|column| open.column(&column.name).is_none())
         && table.types.iter().all(|(name, kind)| has(name, kind))
 }
 
 /// Returns the files whose indexes are in `selected`.
-pub(super) fn only<T>(files: Vec<T>, passed: &BTreeSet<u64>) -> Vec<T> {
-    files.into_iter().zip(0_u64..).filter(|(_, at)| passed.contains(at)).map(|(file, _)| file).collect()
+pub(super) fn select_files<T>(files: Vec<T>, selected: &BTreeSet<u64>) -> Vec<T> {
+    files.into_iter().zip(0_u64..).filter(|(_, index)| selected.contains(index)).map(|(file, _)| file).collect()
 }
 
 /// Returns whether a cast keeps values in order. The casts that comparisons insert do.
@@ -119,28 +120,29 @@ fn preserves_order(from: &DataType, to: &DataType) -> bool {
 }
 
 /// Selects the files of one table by the predicates of a query.
-pub(super) struct Sieve<'q> {
+pub(super) struct FilePruner<'q> {
     name: &'q str,
-    question: &'q Question<'q>,
+    query: &'q PruningQuery<'q>,
 }
 
-impl<'q> Sieve<'q> {
+impl<'q> FilePruner<'q> {
     /// Returns a pruner, or `None` if the table must be read in full.
-    fn of(table: &'q Table, question: &'q Question<'q>) -> Option<Self> {
-        (table.rules.finds_out() && !question.whole.contains(&table.name)).then_some(Self { name: &table.name, question })
+    fn for_table(table: &'q TableSpec, query: &'q PruningQuery<'q>) -> Option<Self> {
+        (table.rules.detects_options() && !query.unpruned_tables.contains(&table.name))
+            .then_some(Self { name: &table.name, query })
     }
 
     /// Returns the indexes of the files that any reference to the table may need, and at least one. Returns `None` if
     /// all files are needed.
-    pub(super) async fn passed(&self, stores: &Stores, partitions: &Partitions) -> Option<BTreeSet<u64>> {
-        self.passed_with(stores, partitions, None).await
+    pub(super) async fn needed_files(&self, stores: &StoreRegistry, partitions: &TablePartitions) -> Option<BTreeSet<u64>> {
+        self.needed_files_with_statistics(stores, partitions, None).await
     }
 
     /// Like [`FilePruner::needed_files`], but also uses the statistics of a Delta table's log.
-    pub(super) async fn passed_with(
+    pub(super) async fn needed_files_with_statistics(
         &self,
-        stores: &Stores,
-        partitions: &Partitions,
+        stores: &StoreRegistry,
+        partitions: &TablePartitions,
         statistics: Option<&LogStatistics<'_>>,
     ) -> Option<BTreeSet<u64>> {
         let count = statistics.map_or(partitions.values.len(), LogStatistics::num_containers);
@@ -148,52 +150,58 @@ impl<'q> Sieve<'q> {
             return None;
         }
         let columns = [statistics.map(LogStatistics::columns).unwrap_or_default(), partitions.columns.clone()].concat();
-        let mentions = mentions::of(self.name, &columns, statistics.is_some(), self.question.views, self.question.sql)?;
-        let files = self.files(partitions).map(|files| [files]);
-        let mut passed = BTreeSet::new();
+        let mentions = partition_predicates::find_table_mentions(
+            self.name,
+            &columns,
+            statistics.is_some(),
+            self.query.views,
+            self.query.sql,
+        )?;
+        let files = self.partition_table(partitions).map(|files| [files]);
+        let mut needed = BTreeSet::new();
         // A reference needs the files that satisfy all of its predicates. The table needs the union over its
         // references.
-        for Mention { probes } in mentions {
-            let mut own: BTreeSet<u64> = (0..count as u64).collect();
+        for TableMention { probes } in mentions {
+            let mut candidates: BTreeSet<u64> = (0..count as u64).collect();
             for probe in probes {
                 // A predicate that needs another column, or that fails, excludes nothing.
                 let mut found = match &files {
-                    Some(files) => self.ask(stores, files, &probe).await,
+                    Some(files) => self.run_probe(stores, files, &probe).await,
                     None => None,
                 };
                 if let (None, Some(statistics)) = (&found, statistics) {
                     found = self.prune_by_statistics(stores, statistics, &probe).await;
                 }
                 if let Some(found) = found {
-                    own.retain(|at| found.contains(at));
+                    candidates.retain(|index| found.contains(index));
                 }
             }
-            passed.extend(own);
+            needed.extend(candidates);
         }
-        if passed.is_empty() {
-            passed.insert(0);
+        if needed.is_empty() {
+            needed.insert(0);
         }
-        (passed.len() < count).then_some(passed)
+        (needed.len() < count).then_some(needed)
     }
 
     /// Returns a table with one row per file: its partition values and its index.
-    fn files(&self, partitions: &Partitions) -> Option<TableShape> {
-        let (mut fields, mut columns) = (partitions.fields(), partitions.batch().ok()?.columns().to_vec());
+    fn partition_table(&self, partitions: &TablePartitions) -> Option<SqlTable> {
+        let (mut fields, mut columns) = (partitions.fields(), partitions.to_record_batch().ok()?.columns().to_vec());
         let numbers: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
-        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        fields.push(Arc::new(Field::new(FILE_INDEX_COLUMN, DataType::UInt64, false)));
         columns.push(numbers);
         let schema = Arc::new(Schema::new(fields));
         let rows = RecordBatch::try_new(Arc::clone(&schema), columns).ok()?;
         let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![vec![rows]]).ok()?);
-        Some(TableShape { name: self.name.to_owned(), schema, provider: Some(provider) })
+        Some(SqlTable { name: self.name.to_owned(), schema, provider: Some(provider) })
     }
 
     /// Runs a probe query over the partition table, and returns the indexes of the matching files, or `None` if it
     /// fails.
-    async fn ask(&self, stores: &Stores, files: &[TableShape], probe: &str) -> Option<BTreeSet<u64>> {
-        let session = create_session(stores, self.question.now_ns);
+    async fn run_probe(&self, stores: &StoreRegistry, files: &[SqlTable], probe: &str) -> Option<BTreeSet<u64>> {
+        let session = create_session(stores, self.query.now_ns);
         let query =
-            sql::plan_without_bundles(&session, files, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+            sql::plan_without_bundles(&session, files, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
         let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
         let mut found = BTreeSet::new();
         for batch in collect(plan, session.task_ctx()).await.ok()? {
@@ -203,16 +211,21 @@ impl<'q> Sieve<'q> {
     }
 
     /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.
-    async fn prune_by_statistics(&self, stores: &Stores, statistics: &LogStatistics<'_>, probe: &str) -> Option<BTreeSet<u64>> {
+    async fn prune_by_statistics(
+        &self,
+        stores: &StoreRegistry,
+        statistics: &LogStatistics<'_>,
+        probe: &str,
+    ) -> Option<BTreeSet<u64>> {
         // Plan the probe over an empty table, to get the predicate with the same coercions that the query will have.
         let mut fields = planning_schema(&statistics.columns()).fields().to_vec();
-        fields.push(Arc::new(Field::new(FILE, DataType::UInt64, false)));
+        fields.push(Arc::new(Field::new(FILE_INDEX_COLUMN, DataType::UInt64, false)));
         let schema = Arc::new(Schema::new(fields));
         let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![Vec::new()]).ok()?);
-        let table = [TableShape { name: self.name.to_owned(), schema, provider: Some(provider) }];
-        let session = create_session(stores, self.question.now_ns);
+        let table = [SqlTable { name: self.name.to_owned(), schema, provider: Some(provider) }];
+        let session = create_session(stores, self.query.now_ns);
         let query =
-            sql::plan_without_bundles(&session, &table, &[], probe, self.question.params, self.question.now_ns, "").await.ok()?;
+            sql::plan_without_bundles(&session, &table, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
         let plan = session.state().optimize(&query.plan).ok()?;
         let mut node = &plan;
         let filter = loop {

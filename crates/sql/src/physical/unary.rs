@@ -36,7 +36,7 @@ macro_rules! unary {
             children: Vec<std::sync::Arc<dyn datafusion::physical_plan::ExecutionPlan>>,
             _: datafusion::physical_plan::ReplaceChildrenOptions,
         ) -> datafusion::common::Result<std::sync::Arc<dyn datafusion::physical_plan::ExecutionPlan>> {
-            Ok(std::sync::Arc::new(self.with_input($crate::physical::unary::only(children)?)?))
+            Ok(std::sync::Arc::new(self.with_input($crate::physical::unary::single_child(children)?)?))
         }
 
         fn with_new_children(
@@ -49,7 +49,7 @@ macro_rules! unary {
     };
 }
 /// Returns the only child, or an error if there is not exactly one.
-pub fn only(mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+pub fn single_child(mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
     match (children.pop(), children.is_empty()) {
         (Some(child), true) => Ok(child),
         _ => Err(DataFusionError::Internal("a unary operator must have exactly one input".to_owned())),
@@ -57,6 +57,6 @@ pub fn only(mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn Executi
 }
 
 /// Returns an unknown partitioning with the same number of partitions as `input`.
-pub fn unknown(input: &Arc<dyn ExecutionPlan>) -> Partitioning {
+pub fn unknown_partitioning(input: &Arc<dyn ExecutionPlan>) -> Partitioning {
     Partitioning::UnknownPartitioning(input.properties().partitioning.partition_count())
 }

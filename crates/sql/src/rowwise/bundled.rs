@@ -12,12 +12,13 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::prelude::SessionContext;
+use sheaf_formats::batches::prepared_schema;
+use sheaf_formats::types;
+use sheaf_storage::error::DataError;
 
-use super::{Rowwise, Step};
-use crate::batches::prepared_schema;
-use crate::error::DataError;
+use super::{RowwiseQuery, RowwiseStep};
+use crate::bundle_schema;
 use crate::sql::bundles::{self, BundledTable};
-use crate::{bundle_schema, types};
 
 /// Returns the table of a row-wise plan if it has bundles.
 pub(super) fn find_table(mut plan: &LogicalPlan) -> Option<BundledTable> {
@@ -35,7 +36,7 @@ pub(super) fn compile(
     table: &BundledTable,
     columns: Option<&[String]>,
     path: &str,
-) -> Result<Rowwise, DataError> {
+) -> Result<RowwiseQuery, DataError> {
     let output = plan.schema().as_arrow();
     let wanted: Vec<String> = match columns {
         Some(names) => names.to_vec(),
@@ -45,7 +46,7 @@ pub(super) fn compile(
     let bundled: HashSet<&String> = members.map(|field| field.name()).collect();
     let (passed, computed): (Vec<String>, Vec<String>) = wanted.iter().cloned().partition(|name| bundled.contains(name));
 
-    let mut compiled = Rowwise::compile_columns(session, plan, Some(&computed), path)?;
+    let mut compiled = RowwiseQuery::compile_columns(session, plan, Some(&computed), path)?;
     compiled.source = table.inner_positions(&compiled.source);
     if compiled.source.len() != compiled.input.fields().len() {
         return Err(DataError::internal(path, "a computed column reads a bundle"));
@@ -68,17 +69,19 @@ pub(super) fn compile(
     let order: Vec<usize> = wanted.iter().map(|name| places[name]).collect();
     let ordered = Schema::new(order.iter().map(|at| Arc::clone(&last.fields()[*at])).collect::<Fields>());
     compiled.schema = prepared_schema(&ordered, path)?;
-    compiled.steps.push(Step::Project(order.iter().map(|at| column(last.field(*at).name(), *at)).collect(), Arc::new(ordered)));
+    compiled
+        .steps
+        .push(RowwiseStep::Project(order.iter().map(|at| column(last.field(*at).name(), *at)).collect(), Arc::new(ordered)));
     Ok(compiled)
 }
 
 /// Appends columns to the input and to every projection. Returns the schema after the last step.
-fn pass_through(compiled: &mut Rowwise, fields: &[FieldRef]) -> SchemaRef {
+fn pass_through(compiled: &mut RowwiseQuery, fields: &[FieldRef]) -> SchemaRef {
     let extended = |schema: &Schema| Arc::new(Schema::new(schema.fields().iter().chain(fields).cloned().collect::<Fields>()));
     compiled.input = extended(&compiled.input);
     let mut current = Arc::clone(&compiled.input);
     for step in &mut compiled.steps {
-        if let Step::Project(exprs, schema) = step {
+        if let RowwiseStep::Project(exprs, schema) = step {
             let first = current.fields().len() - fields.len();
             exprs.extend(fields.iter().zip(first..).map(|(field, at)| column(field.name(), at)));
             *schema = extended(schema);

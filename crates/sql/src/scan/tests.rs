@@ -13,28 +13,28 @@ use datafusion::physical_plan::displayable;
 use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
-use sheaf_job::{Format, JobError, Table};
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::stores::StoreOptions;
 
 use super::*;
 use crate::open_table;
 use crate::session::create_session;
-use crate::stores::StoreOptions;
 
-struct World {
+struct ScanFixture {
     dir: tempfile::TempDir,
-    stores: Stores,
+    stores: StoreRegistry,
 }
 
-impl World {
+impl ScanFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions { local_roots: vec![dir.path().to_owned()], ..StoreOptions::default() };
-        Self { stores: Stores::new(options).unwrap(), dir }
+        Self { stores: StoreRegistry::new(options).unwrap(), dir }
     }
 
-    fn table(&self, path: &str) -> Table {
+    fn table(&self, path: &str) -> TableSpec {
         let path = self.dir.path().join(path).display().to_string();
-        Table { path, ..Table::at("t", "") }
+        TableSpec { path, ..TableSpec::from_path("t", "") }
     }
 
     fn session(&self, partitions: usize) -> SessionContext {
@@ -46,29 +46,29 @@ impl World {
         SessionContext::new_with_state(SessionStateBuilder::new_from_existing(state).with_config(config).build())
     }
 
-    async fn ready(&self, table: &Table, partitions: usize) -> SessionContext {
-        let open = open_table::open(&self.stores, table).await.unwrap();
+    async fn session_with_table(&self, table: &TableSpec, partitions: usize) -> SessionContext {
+        let open = open_table::open_table(&self.stores, table).await.unwrap();
         let session = self.session(partitions);
-        session.register_table("t", provider(&self.stores, "t", &open).unwrap()).unwrap();
+        session.register_table("t", table_provider(&self.stores, "t", &open).unwrap()).unwrap();
         session
     }
 
-    async fn ask(&self, table: &Table, partitions: usize, sql: &str) -> String {
-        text(&self.ready(table, partitions).await, sql).await.unwrap()
+    async fn query(&self, table: &TableSpec, partitions: usize, sql: &str) -> String {
+        run_sql(&self.session_with_table(table, partitions).await, sql).await.unwrap()
     }
 }
 
-async fn text(session: &SessionContext, sql: &str) -> Result<String, DataFusionError> {
+async fn run_sql(session: &SessionContext, sql: &str) -> Result<String, DataFusionError> {
     let batches = session.sql(sql).await?.collect().await?;
     Ok(pretty_format_batches(&batches)?.to_string())
 }
 
-async fn physical(session: &SessionContext, sql: &str) -> String {
+async fn physical_plan_text(session: &SessionContext, sql: &str) -> String {
     let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
     displayable(plan.as_ref()).indent(false).to_string()
 }
 
-fn rows(from: i64, count: i64) -> RecordBatch {
+fn sample_batch(from: i64, count: i64) -> RecordBatch {
     let ids = || from..from + count;
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("id", Arc::new(Int64Array::from_iter_values(ids()))),
@@ -88,17 +88,17 @@ fn write(path: &Path, batch: &RecordBatch) {
     writer.close().unwrap();
 }
 
-fn parquet(world: &World) -> Table {
+fn write_parquet_table(world: &ScanFixture) -> TableSpec {
     for (i, count) in [350, 1, 640].into_iter().enumerate() {
-        write(&world.dir.path().join(format!("t/part {i} ä.parquet")), &rows(1000 * i as i64, count));
+        write(&world.dir.path().join(format!("t/part {i} ä.parquet")), &sample_batch(1000 * i as i64, count));
     }
     world.table("t")
 }
 
 #[tokio::test]
-async fn parquet_gives_the_same_on_any_number_of_partitions() {
-    let world = World::new();
-    let table = parquet(&world);
+async fn parquet_results_do_not_depend_on_partition_count() {
+    let world = ScanFixture::new();
+    let table = write_parquet_table(&world);
     let sql = "SELECT count(*) AS n, sum(id) AS s, count(name) AS named, min(day) AS d FROM t WHERE id >= 300";
     let expected = "\
 +-----+---------+-------+------------+
@@ -107,45 +107,45 @@ async fn parquet_gives_the_same_on_any_number_of_partitions() {
 | 691 | 1501705 | 592   | 2025-07-31 |
 +-----+---------+-------+------------+";
     for partitions in [1, 3, 8] {
-        assert_eq!(world.ask(&table, partitions, sql).await, expected);
+        assert_eq!(world.query(&table, partitions, sql).await, expected);
     }
 }
 
 #[tokio::test]
-async fn scans_are_split_and_push_conditions_and_columns() {
-    let world = World::new();
-    let session = world.ready(&parquet(&world), 8).await;
-    let plan = physical(&session, "SELECT name FROM t WHERE id >= 300").await;
+async fn scans_are_split_with_predicate_and_projection_pushdown() {
+    let world = ScanFixture::new();
+    let session = world.session_with_table(&write_parquet_table(&world), 8).await;
+    let plan = physical_plan_text(&session, "SELECT name FROM t WHERE id >= 300").await;
     assert!(plan.contains("file_groups={8 groups") && plan.contains("projection=[id, name]"), "{plan}");
     assert!(plan.contains("pruning_predicate=") && plan.contains("FilterExec"), "{plan}");
     // The row count comes from the footers, without a scan.
-    let plan = physical(&session, "SELECT count(*) FROM t").await;
+    let plan = physical_plan_text(&session, "SELECT count(*) FROM t").await;
     assert!(!plan.contains("DataSourceExec"), "{plan}");
     // Min and max never come from the statistics, which ignore NaN.
-    let plan = physical(&session, "SELECT max(x), min(id) FROM t").await;
+    let plan = physical_plan_text(&session, "SELECT max(x), min(id) FROM t").await;
     assert!(plan.contains("DataSourceExec"), "{plan}");
 }
 
 #[tokio::test]
-async fn nan_is_found_though_no_footer_tells_of_it() {
-    let world = World::new();
-    let table = parquet(&world);
+async fn pruning_does_not_skip_nan_rows() {
+    let world = ScanFixture::new();
+    let table = write_parquet_table(&world);
     for sql in [
         "SELECT count(*) AS n FROM t WHERE x > 1000000",
         "SELECT count(*) AS n FROM t WHERE id >= 0 AND x > 1000000",
         "SELECT count(*) AS n FROM (SELECT x FROM t ORDER BY x DESC, id LIMIT 100) WHERE isnan(x)",
     ] {
-        let found = world.ask(&table, 4, sql).await;
+        let found = world.query(&table, 4, sql).await;
         assert!(found.contains("| 100 |"), "{sql}\n{found}");
     }
 }
 
 #[tokio::test]
-async fn columns_of_other_types_are_refused_where_they_are_read() {
-    let world = World::new();
-    let session = world.ready(&parquet(&world), 2).await;
-    assert!(text(&session, "SELECT id, name FROM t LIMIT 1").await.is_ok());
-    let error = text(&session, "SELECT raw FROM t").await.unwrap_err();
+async fn unsupported_column_types_fail_only_when_read() {
+    let world = ScanFixture::new();
+    let session = world.session_with_table(&write_parquet_table(&world), 2).await;
+    assert!(run_sql(&session, "SELECT id, name FROM t LIMIT 1").await.is_ok());
+    let error = run_sql(&session, "SELECT raw FROM t").await.unwrap_err();
     let DataFusionError::External(error) = error.find_root() else { panic!("{error}") };
     let error = error.downcast_ref::<JobError>().unwrap();
     assert_eq!(error.to_string().lines().next().unwrap(), "tables.t: column `raw` has the type binary, which is not supported");
@@ -153,13 +153,13 @@ async fn columns_of_other_types_are_refused_where_they_are_read() {
 
 #[tokio::test]
 async fn a_changed_file_is_an_error() {
-    let world = World::new();
-    let session = world.ready(&parquet(&world), 2).await;
-    let before = text(&session, "SELECT sum(id) AS s FROM t").await.unwrap();
-    write(&world.dir.path().join("t/part 1 ä.parquet"), &rows(5, 1));
+    let world = ScanFixture::new();
+    let session = world.session_with_table(&write_parquet_table(&world), 2).await;
+    let before = run_sql(&session, "SELECT sum(id) AS s FROM t").await.unwrap();
+    write(&world.dir.path().join("t/part 1 ä.parquet"), &sample_batch(5, 1));
     // A file that is added after pinning is ignored.
-    write(&world.dir.path().join("t/part 3.parquet"), &rows(9000, 10));
-    let error = text(&session, "SELECT sum(id) AS s FROM t").await.unwrap_err().to_string();
+    write(&world.dir.path().join("t/part 3.parquet"), &sample_batch(9000, 10));
+    let error = run_sql(&session, "SELECT sum(id) AS s FROM t").await.unwrap_err().to_string();
     assert!(error.contains("input changed: ") && error.contains("part 1 ä.parquet"), "{before}\n{error}");
 }
 
@@ -179,91 +179,91 @@ const TEXT_ROWS: &str = "\
 | 4  | 2026-02-01T10:00:00Z |      |       | 0.001 |
 +----+----------------------+------+-------+-------+";
 
-fn semicolons(world: &World, path: &str) -> Table {
+fn semicolon_table(world: &ScanFixture, path: &str) -> TableSpec {
     let csv = CsvOptions { delimiter: Some(';'), null: vec!["NA".into()], ..CsvOptions::default() };
-    Table { csv, ..world.table(path) }
+    TableSpec { csv, ..world.table(path) }
 }
 
 #[tokio::test]
-async fn text_has_the_types_and_nulls_of_our_reader() {
-    let world = World::new();
+async fn csv_scan_matches_reader_types_and_nulls() {
+    let world = ScanFixture::new();
     fs::write(world.dir.path().join("a.csv"), TEXT).unwrap();
     fs::write(world.dir.path().join("bom.csv"), format!("\u{feff}{TEXT}")).unwrap();
     for file in ["a.csv", "bom.csv"] {
         for partitions in [1, 4] {
-            let found = world.ask(&semicolons(&world, file), partitions, "SELECT * FROM t ORDER BY id").await;
+            let found = world.query(&semicolon_table(&world, file), partitions, "SELECT * FROM t ORDER BY id").await;
             assert_eq!(found, TEXT_ROWS, "{file}\n{found}");
         }
     }
-    let counted = world.ask(&semicolons(&world, "a.csv"), 4, "SELECT count(*) AS n FROM t WHERE flag").await;
+    let counted = world.query(&semicolon_table(&world, "a.csv"), 4, "SELECT count(*) AS n FROM t WHERE flag").await;
     assert!(counted.contains("| 2 |"), "{counted}");
 }
 
 #[tokio::test]
-async fn text_without_names_keeps_its_first_record_after_a_mark() {
-    let world = World::new();
+async fn headerless_csv_with_bom_keeps_first_record() {
+    let world = ScanFixture::new();
     fs::write(world.dir.path().join("a.csv"), "\u{feff}1,x\n2,y\n").unwrap();
-    let table = Table { csv: CsvOptions { header: false, ..CsvOptions::default() }, ..world.table("a.csv") };
-    let found = world.ask(&table, 2, "SELECT sum(column_1) AS s, min(column_2) AS m FROM t").await;
+    let table = TableSpec { csv: CsvOptions { header: false, ..CsvOptions::default() }, ..world.table("a.csv") };
+    let found = world.query(&table, 2, "SELECT sum(column_1) AS s, min(column_2) AS m FROM t").await;
     assert!(found.contains("| 3 | x |"), "{found}");
 }
 
 #[tokio::test]
-async fn lines_within_values_are_not_records() {
-    let world = World::new();
+async fn csv_with_quoted_newlines_is_not_split() {
+    let world = ScanFixture::new();
     let lines = |value: &str| (0..500).map(|i| format!("{i},\"{value}\"\n")).collect::<String>();
     fs::write(world.dir.path().join("plain.csv"), format!("id,note\n{}", lines("one, two"))).unwrap();
     fs::write(world.dir.path().join("broken.csv"), format!("id,note\n{}", lines("one\n2,\"\"two"))).unwrap();
     for (file, groups) in [("plain.csv", "file_groups={4 groups"), ("broken.csv", "file_groups={1 group:")] {
-        let session = world.ready(&world.table(file), 4).await;
-        let plan = physical(&session, "SELECT sum(id) AS s FROM t WHERE id >= 0").await;
+        let session = world.session_with_table(&world.table(file), 4).await;
+        let plan = physical_plan_text(&session, "SELECT sum(id) AS s FROM t WHERE id >= 0").await;
         assert!(plan.contains(groups), "{file}\n{plan}");
-        let found = text(&session, "SELECT count(*) AS n, sum(id) AS s, count(DISTINCT note) AS d FROM t").await.unwrap();
+        let found = run_sql(&session, "SELECT count(*) AS n, sum(id) AS s, count(DISTINCT note) AS d FROM t").await.unwrap();
         assert!(found.contains("| 500 | 124750 | 1 |"), "{file}\n{found}");
     }
 }
 
 #[tokio::test]
 async fn declared_types_that_do_not_fit_are_errors() {
-    let world = World::new();
+    let world = ScanFixture::new();
     fs::write(world.dir.path().join("a.txt"), "id,n\n1,1\n2,300\n").unwrap();
-    let declared = |kind: &str| Table {
-        format: Some(Format::Csv),
+    let declared = |kind: &str| TableSpec {
+        format: Some(TableFormat::Csv),
         schema: [("n".to_owned(), kind.to_owned())].into(),
         ..world.table("a.txt")
     };
-    let error = open_table::open(&world.stores, &declared("date")).await.unwrap_err().to_string();
+    let error = open_table::open_table(&world.stores, &declared("date")).await.unwrap_err().to_string();
     assert!(error.contains("a.txt: record 1, column `n`: cannot parse `1` as date"), "{error}");
-    let session = world.ready(&declared("int8"), 2).await;
-    let error = text(&session, "SELECT sum(n) FROM t").await.unwrap_err().to_string();
+    let session = world.session_with_table(&declared("int8"), 2).await;
+    let error = run_sql(&session, "SELECT sum(n) FROM t").await.unwrap_err().to_string();
     assert!(error.contains("column `n`: cannot parse `300` as int8"), "{error}");
 }
 
 #[tokio::test]
-async fn plans_travel_with_their_pins() {
-    let world = World::new();
+async fn serialized_plans_keep_pinned_files() {
+    let world = ScanFixture::new();
     fs::write(world.dir.path().join("a.csv"), TEXT).unwrap();
-    let ask = [
-        (parquet(&world), "SELECT count(*) AS n, sum(id) AS s FROM t WHERE id >= 300 AND name = 'n1'"),
-        (semicolons(&world, "a.csv"), "SELECT * FROM t ORDER BY id"),
+    let cases = [
+        (write_parquet_table(&world), "SELECT count(*) AS n, sum(id) AS s FROM t WHERE id >= 300 AND name = 'n1'"),
+        (semicolon_table(&world, "a.csv"), "SELECT * FROM t ORDER BY id"),
     ];
-    for (table, sql) in ask {
-        let session = world.ready(&table, 4).await;
+    for (table, sql) in cases {
+        let session = world.session_with_table(&table, 4).await;
         let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let bytes = datafusion_proto::bytes::physical_plan_to_bytes(plan).unwrap();
         // Simulate another process, which has the same stores but no registered table.
-        let elsewhere = world.session(4).task_ctx();
-        let plan = datafusion_proto::bytes::physical_plan_from_bytes(&bytes, &elsewhere).unwrap();
-        let found = datafusion::physical_plan::collect(plan, elsewhere).await.unwrap();
+        let remote_context = world.session(4).task_ctx();
+        let plan = datafusion_proto::bytes::physical_plan_from_bytes(&bytes, &remote_context).unwrap();
+        let found = datafusion::physical_plan::collect(plan, remote_context).await.unwrap();
         let found = pretty_format_batches(&found).unwrap().to_string();
-        assert_eq!(found, text(&session, sql).await.unwrap());
+        assert_eq!(found, run_sql(&session, sql).await.unwrap());
     }
 }
 
 /// A test case: file name, file content, SQL expression and expected result.
-type Spelling = (&'static str, &'static [u8], &'static str, &'static str);
+type DialectCase = (&'static str, &'static [u8], &'static str, &'static str);
 
-const SPELLINGS: [Spelling; 17] = [
+const DIALECT_CASES: [DialectCase; 17] = [
     ("na.csv", b"x\n900\nNA\n1000\n", "sum(x)", "1900"),
     ("blanks.csv", b"age, hours\n39, 9\n50, 13\n", "max(hours)", "13"),
     ("index.csv", b",price\n0,1.5\n1,2.5\n", "sum(price) + count(column_1)", "6.0"),
@@ -284,42 +284,42 @@ const SPELLINGS: [Spelling; 17] = [
 ];
 
 #[tokio::test]
-async fn text_is_read_as_people_write_it() {
-    let world = World::new();
-    for (name, bytes, ask, answer) in SPELLINGS {
+async fn common_csv_dialects_are_detected() {
+    let world = ScanFixture::new();
+    for (name, bytes, expression, expected) in DIALECT_CASES {
         fs::write(world.dir.path().join(name), bytes).unwrap();
         for partitions in [1, 4] {
-            let found = world.ask(&world.table(name), partitions, &format!("SELECT {ask} AS a FROM t")).await;
-            assert!(found.contains(&format!("| {answer} ")), "{name}: {ask} is not {answer}\n{found}");
+            let found = world.query(&world.table(name), partitions, &format!("SELECT {expression} AS a FROM t")).await;
+            assert!(found.contains(&format!("| {expected} ")), "{name}: {expression} is not {expected}\n{found}");
         }
     }
 }
 
 #[tokio::test]
-async fn folders_are_columns_wherever_a_plan_runs() {
-    let world = World::new();
+async fn partition_columns_survive_plan_serialization() {
+    let world = ScanFixture::new();
     for (folder, from) in [("region=north/year=2025", 0), ("region=south/year=2026", 100)] {
-        write(&world.dir.path().join("p").join(folder).join("a.parquet"), &rows(from, 20));
+        write(&world.dir.path().join("p").join(folder).join("a.parquet"), &sample_batch(from, 20));
         let text = world.dir.path().join("c").join(folder);
         fs::create_dir_all(&text).unwrap();
         fs::write(text.join("a.csv"), format!("id\n{from}\nNA\n")).unwrap();
     }
     for folder in ["p", "c"] {
-        let session = world.ready(&world.table(folder), 2).await;
+        let session = world.session_with_table(&world.table(folder), 2).await;
         let sql = "SELECT region, max(year) AS y, min(id) AS i FROM t WHERE year > 2025 GROUP BY region";
         let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let bytes = datafusion_proto::bytes::physical_plan_to_bytes(plan).unwrap();
-        let elsewhere = world.session(4).task_ctx();
-        let plan = datafusion_proto::bytes::physical_plan_from_bytes(&bytes, &elsewhere).unwrap();
+        let remote_context = world.session(4).task_ctx();
+        let plan = datafusion_proto::bytes::physical_plan_from_bytes(&bytes, &remote_context).unwrap();
         let found =
-            pretty_format_batches(&datafusion::physical_plan::collect(plan, elsewhere).await.unwrap()).unwrap().to_string();
+            pretty_format_batches(&datafusion::physical_plan::collect(plan, remote_context).await.unwrap()).unwrap().to_string();
         assert!(found.contains("| south  | 2026 | 100 |") && !found.contains("north"), "{folder}\n{found}");
     }
 }
 
 #[tokio::test]
-async fn folders_with_the_log_of_another_lake_are_refused_and_what_lies_beside_is_told_of() {
-    let world = World::new();
+async fn hudi_and_iceberg_are_rejected_and_ignored_files_are_reported() {
+    let world = ScanFixture::new();
     let put = |path: &str, text: &str| {
         let path = world.dir.path().join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -328,7 +328,7 @@ async fn folders_with_the_log_of_another_lake_are_refused_and_what_lies_beside_i
     for (log, kind) in [(".hoodie/hoodie.properties", "Hudi"), ("metadata/v1.metadata.json", "Iceberg")] {
         put(&format!("{kind}/a.csv"), "x\n1\n");
         put(&format!("{kind}/{log}"), "{}");
-        let error = open_table::open(&world.stores, &world.table(kind)).await.unwrap_err().to_string();
+        let error = open_table::open_table(&world.stores, &world.table(kind)).await.unwrap_err().to_string();
         assert!(error.contains(&format!("is an Apache {kind} table")), "{error}");
     }
     put("t/a.csv", "x\n1\n");
@@ -336,7 +336,7 @@ async fn folders_with_the_log_of_another_lake_are_refused_and_what_lies_beside_i
     put("t/b.json", "{}");
     put("t/_SUCCESS", "");
     put("t/part-1.csv", "");
-    let open = open_table::open(&world.stores, &world.table("t")).await.unwrap();
+    let open = open_table::open_table(&world.stores, &world.table("t")).await.unwrap();
     assert_eq!(open.files.len(), 1);
     assert!(open.warnings.len() == 1 && open.warnings[0].contains("README.txt, b.json"), "{:?}", open.warnings);
 }

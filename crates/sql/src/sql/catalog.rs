@@ -17,28 +17,28 @@ use datafusion::prelude::SessionContext;
 use sheaf_job::JobError;
 
 use super::bundles::{self, ColumnBundles};
-use super::{Planned, TableShape, ViewText, message};
-use crate::optimizer::dependencies::TrueDependencyPlanner;
+use super::{PlannedStatement, SqlTable, SqlView, message};
+use crate::workarounds::functional_dependencies::TrueDependencyPlanner;
 
 /// A session state in which only the given tables and views are visible.
-pub(super) struct Scope {
+pub(crate) struct QueryScope {
     /// The state used for planning.
-    pub(super) state: SessionState,
+    pub(crate) state: SessionState,
     /// The name and schema of each table and view, without bundles.
-    pub(super) columns: Vec<(String, SchemaRef)>,
+    pub(crate) columns: Vec<(String, SchemaRef)>,
     /// The bundles that the tables have in place of some columns.
     pub(super) bundles: Option<ColumnBundles>,
     schema: Arc<MemorySchemaProvider>,
 }
 
-impl Scope {
-    pub(super) fn new(session: &SessionContext, tables: &[TableShape], bundles: Option<ColumnBundles>) -> Result<Self, JobError> {
+impl QueryScope {
+    pub(super) fn new(session: &SessionContext, tables: &[SqlTable], bundles: Option<ColumnBundles>) -> Result<Self, JobError> {
         let schema = Arc::new(MemorySchemaProvider::new());
-        let state = state(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
+        let state = state_with_catalog(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
         let mut scope = Self { state, columns: Vec::new(), bundles, schema };
         for table in tables {
-            let shape = || Arc::new(Shape(Arc::clone(&table.schema))) as Arc<dyn TableProvider>;
-            let mut provider = table.provider.clone().unwrap_or_else(shape);
+            let schema_only = || Arc::new(SchemaOnlyTable(Arc::clone(&table.schema))) as Arc<dyn TableProvider>;
+            let mut provider = table.provider.clone().unwrap_or_else(schema_only);
             let columns = provider.schema();
             if let Some(bundles) = &scope.bundles {
                 provider = bundles.bundle_table(&table.name, provider);
@@ -50,7 +50,7 @@ impl Scope {
 
     /// Makes a planned view visible to later SQL. If `view.replaces_existing` is set, it replaces the table or view of
     /// the same name.
-    pub(super) fn add_view(&mut self, view: &ViewText, plan: LogicalPlan) -> Result<(), JobError> {
+    pub(crate) fn add_view(&mut self, view: &SqlView, plan: LogicalPlan) -> Result<(), JobError> {
         let columns = Arc::new(bundles::flat_schema(plan.schema().as_arrow()));
         let mut names = BTreeSet::new();
         for field in columns.fields() {
@@ -59,7 +59,7 @@ impl Scope {
                     .hint("rename one of them with AS"));
             }
         }
-        if view.again {
+        if view.replaces_existing {
             self.columns.retain(|(name, _)| *name != view.name);
             self.schema.deregister_table(&view.name).map_err(|e| JobError::at(&view.path, message(&e)))?;
         }
@@ -76,7 +76,7 @@ impl Scope {
     }
 }
 
-fn state(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryResult<SessionState> {
+fn state_with_catalog(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryResult<SessionState> {
     let state = session.state();
     let names = state.config_options().catalog.clone();
     let (catalog, list) = (MemoryCatalogProvider::new(), MemoryCatalogProviderList::new());
@@ -88,40 +88,40 @@ fn state(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryRe
 
 /// Metadata about the views planned so far, by name.
 #[derive(Default)]
-pub(super) struct Names {
-    views: BTreeMap<String, View>,
+pub(crate) struct ViewRegistry {
+    views: BTreeMap<String, ViewMetadata>,
 }
 
 /// The properties that a query inherits from a view that it reads.
 #[derive(Debug, Clone, Default)]
-pub(super) struct View {
+pub(crate) struct ViewMetadata {
     relations: u64,
-    pub(super) uses_now: bool,
-    pub(super) params: BTreeSet<String>,
-    pub(super) warnings: Vec<String>,
+    pub(crate) uses_now: bool,
+    pub(crate) params: BTreeSet<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
-impl Names {
-    pub(super) fn add(&mut self, view: &ViewText, planned: &Planned) {
+impl ViewRegistry {
+    pub(super) fn add(&mut self, view: &SqlView, planned: &PlannedStatement) {
         let query = &planned.query;
         let (params, warnings) = (query.params.clone(), query.warnings.clone());
-        let entry = View { relations: planned.relations, uses_now: query.uses_now, params, warnings };
+        let entry = ViewMetadata { relations: planned.relations, uses_now: query.uses_now, params, warnings };
         self.views.insert(view.name.clone(), entry);
     }
 
     /// Returns whether `name` is a view.
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.views.contains_key(name)
     }
 
     /// Returns the number of base table references that `name` expands to.
-    pub(super) fn relations(&self, name: &str) -> u64 {
+    pub(crate) fn relations(&self, name: &str) -> u64 {
         self.views.get(name).map_or(1, |v| v.relations)
     }
 
     /// Returns the combined metadata of the views in `names`.
-    pub(super) fn of(&self, names: &BTreeSet<String>) -> View {
-        let mut all = View::default();
+    pub(crate) fn combined_metadata(&self, names: &BTreeSet<String>) -> ViewMetadata {
+        let mut all = ViewMetadata::default();
         for view in names.iter().filter_map(|n| self.views.get(n)) {
             all.uses_now |= view.uses_now;
             all.params.extend(view.params.iter().cloned());
@@ -133,10 +133,10 @@ impl Names {
 
 /// A table that has only a schema. It can be used for planning but not scanned.
 #[derive(Debug)]
-struct Shape(SchemaRef);
+struct SchemaOnlyTable(SchemaRef);
 
 #[async_trait]
-impl TableProvider for Shape {
+impl TableProvider for SchemaOnlyTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.0)
     }

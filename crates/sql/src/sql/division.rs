@@ -14,23 +14,24 @@ pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
     let _ = plan.apply_with_subqueries(|node| {
         let below = node.inputs().iter().try_fold(DFSchema::empty(), |all, input| all.join(input.schema()));
         let schema = below.map_or_else(|_| Arc::clone(node.schema()), Arc::new);
-        node.apply_expressions(|expr| look(expr, &schema, &mut found))
+        node.apply_expressions(|expr| collect_integer_divisions(expr, &schema, &mut found))
     });
-    let tell = |division: String| {
+    let to_warning = |division: String| {
         format!(
-            "{path}: `{division}` is an integer division and drops the fraction; apply CAST(… AS DOUBLE) to one operand, or CAST(… AS BIGINT) to the result if this is intended"
+            "{path}: `{division}` is an integer division and drops the fraction; apply CAST(… AS DOUBLE) to one operand, \
+             or CAST(… AS BIGINT) to the result if this is intended"
         )
     };
-    found.into_iter().map(tell).collect()
+    found.into_iter().map(to_warning).collect()
 }
 
-fn look(expr: &Expr, schema: &DFSchema, found: &mut BTreeSet<String>) -> Result<TreeNodeRecursion> {
+fn collect_integer_divisions(expr: &Expr, schema: &DFSchema, found: &mut BTreeSet<String>) -> Result<TreeNodeRecursion> {
     expr.apply(|expr| {
-        let is_whole = |expr: &Expr| expr.get_type(schema).is_ok_and(|kind| kind.is_integer());
+        let is_integer = |expr: &Expr| expr.get_type(schema).is_ok_and(|kind| kind.is_integer());
         match expr {
             // An explicit cast to an integer shows that the truncation is intended.
             Expr::Cast(cast) if cast.field.data_type().is_integer() => return Ok(TreeNodeRecursion::Jump),
-            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) if is_whole(left) && is_whole(right) => {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) if is_integer(left) && is_integer(right) => {
                 let plain = |side: &Expr| match side {
                     Expr::Column(column) => column.name.clone(),
                     other => other.human_display().to_string(),

@@ -7,16 +7,16 @@ use arrow::array::AsArray;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use sheaf_formats::parquet_file::ParquetFile;
+use sheaf_formats::table::{OpenTable, TableFileStats};
+use sheaf_formats::types;
 use sheaf_job::history::HistorySpec;
 use sheaf_job::{Job, JobError};
 
-use super::catalog::Scope;
-use crate::parquet_file::ParquetFile;
-use crate::table::{Facts, OpenTable};
-use crate::types;
+use super::catalog::QueryScope;
 
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
-pub(super) fn specialize_view<'a>(sql: &'a str, scope: &Scope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
+pub(super) fn specialize_view<'a>(sql: &'a str, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
     let Some(spec) = HistorySpec::from_view(sql)? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
     let typed = spec.to_sql(&|table, column| {
         let (_, schema) = scope.columns.iter().find(|(name, _)| name == table)?;
@@ -29,15 +29,15 @@ pub(super) fn specialize_view<'a>(sql: &'a str, scope: &Scope) -> Result<(Cow<'a
 pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
     let stored_type = |table: &str, column: &str| {
         let (_, open) = tables.iter().find(|(name, _)| name == table)?;
-        let in_footer = match &open.facts {
-            Facts::Parquet(files) => files.first().and_then(|file| file.schema().field_with_name(column).ok()),
+        let in_footer = match &open.stats {
+            TableFileStats::Parquet(files) => files.first().and_then(|file| file.schema().field_with_name(column).ok()),
             _ => None,
         };
         let declared = || types::parse(&open.columns.iter().find(|spec| spec.name == column)?.kind);
         in_footer.map(|field| field.data_type().clone()).or_else(declared)
     };
-    let bounds = |table: &str, column: &str| match tables.iter().find(|(name, _)| name == table).map(|(_, open)| &open.facts) {
-        Some(Facts::Parquet(files)) => {
+    let bounds = |table: &str, column: &str| match tables.iter().find(|(name, _)| name == table).map(|(_, open)| &open.stats) {
+        Some(TableFileStats::Parquet(files)) => {
             files.iter().map(|file| read_time_bounds(file, column)).collect::<Option<Vec<_>>>().unwrap_or_default().concat()
         }
         _ => Vec::new(),

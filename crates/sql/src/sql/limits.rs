@@ -39,9 +39,9 @@ const MAX_ALL_TERMS: u64 = 2_000_000;
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let failed = |e| JobError::at(path, message(&e));
     check_size(plan, path)?;
-    let mut scales = Scales::default();
-    plan.visit_with_subqueries(&mut scales).map_err(failed)?;
-    if let Some(height) = scales.heights.pop().filter(|height| *height > MAX_HEIGHT) {
+    let mut visitor = InlinedSizeVisitor::default();
+    plan.visit_with_subqueries(&mut visitor).map_err(failed)?;
+    if let Some(height) = visitor.heights.pop().filter(|height| *height > MAX_HEIGHT) {
         let what = format!(
             "the query nests {height} joins, subqueries, aggregates, windows and sorts, at most {MAX_HEIGHT} are allowed"
         );
@@ -49,15 +49,15 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
             JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs")
         );
     }
-    let Heaviest { depth, terms, all } = scales.heaviest;
+    let SizeSummary { depth, terms, total_terms: all } = visitor.summary;
     let remedy = "compute some of the expressions in a separate job that writes its result";
     if depth > MAX_DEPTH {
-        let what =
-            format!("too many nested operators after inlining subqueries and views ({depth}, at most {MAX_DEPTH})");
+        let what = format!("too many nested operators after inlining subqueries and views ({depth}, at most {MAX_DEPTH})");
         return Err(JobError::at(path, what).hint(remedy));
     }
     if terms > MAX_TERMS || all > MAX_ALL_TERMS {
-        let what = format!("an expression has {terms} terms after inlining subqueries and views, at most {MAX_TERMS} are allowed");
+        let what =
+            format!("an expression has {terms} terms after inlining subqueries and views, at most {MAX_TERMS} are allowed");
         let all = format!("the query's expressions have {all} terms, at most {MAX_ALL_TERMS} are allowed");
         return Err(JobError::at(path, if terms > MAX_TERMS { what } else { all }).hint(remedy));
     }
@@ -106,19 +106,21 @@ impl VisitorMut for WindowCounter {
 /// Checks the node and column counts, stopping as soon as a limit is exceeded. This runs first, because a plan with
 /// shared subplans may be a small graph with very many paths.
 fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
-    let (mut steps, mut widest, mut columns, mut joined) = (0, 0, 0, 0);
+    let (mut nodes, mut widest, mut columns, mut joined) = (0, 0, 0, 0);
     let walk = plan.apply_with_subqueries(|node| {
         let width = bundle_schema::flat_fields(node.schema().as_arrow()).count();
-        (steps, widest, columns) = (steps + 1, width.max(widest), columns + width);
+        (nodes, widest, columns) = (nodes + 1, width.max(widest), columns + width);
         joined += if matches!(node, LogicalPlan::Join(_)) { width } else { 0 };
-        let enough = steps > MAX_NODES || widest > MAX_COLUMNS || columns > MAX_ALL_COLUMNS || joined > MAX_JOINED_COLUMNS;
-        Ok(if enough { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        let is_exceeded = nodes > MAX_NODES || widest > MAX_COLUMNS || columns > MAX_ALL_COLUMNS || joined > MAX_JOINED_COLUMNS;
+        Ok(if is_exceeded { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
     walk.map_err(|e| JobError::at(path, message(&e)))?;
     let what = match () {
-        () if steps > MAX_NODES => format!("the query plan has more than {MAX_NODES} nodes"),
+        () if nodes > MAX_NODES => format!("the query plan has more than {MAX_NODES} nodes"),
         () if widest > MAX_COLUMNS => format!("a node of the query plan has {widest} columns, at most {MAX_COLUMNS} are allowed"),
-        () if columns > MAX_ALL_COLUMNS => format!("the nodes of the query plan have more than {MAX_ALL_COLUMNS} columns in total"),
+        () if columns > MAX_ALL_COLUMNS => {
+            format!("the nodes of the query plan have more than {MAX_ALL_COLUMNS} columns in total")
+        }
         () if joined > MAX_JOINED_COLUMNS => {
             format!("the joins of the query have more than {MAX_JOINED_COLUMNS} columns in total")
         }
@@ -129,32 +131,32 @@ fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
 
 /// The size of an expression after the columns that it reads are inlined.
 #[derive(Debug, Clone, Copy, Default)]
-struct Weight {
+struct InlinedSize {
     depth: u64,
     terms: u64,
 }
 
 /// The greatest depth and term count of any expression, and the term count of all expressions.
 #[derive(Debug, Default)]
-struct Heaviest {
+struct SizeSummary {
     depth: u64,
     terms: u64,
-    all: u64,
+    total_terms: u64,
 }
 
 /// Computes the inlined size of every expression of a plan, bottom up.
 #[derive(Default)]
-struct Scales {
+struct InlinedSizeVisitor {
     /// The column sizes of each visited node whose parent has not been finished.
-    done: Vec<Vec<Weight>>,
+    done: Vec<Vec<InlinedSize>>,
     /// The heights of the same nodes, counted as for [`MAX_HEIGHT`].
     heights: Vec<usize>,
     /// For each node being visited, the length of `done` when it was entered.
     open: Vec<usize>,
-    heaviest: Heaviest,
+    summary: SizeSummary,
 }
 
-impl<'n> TreeNodeVisitor<'n> for Scales {
+impl<'n> TreeNodeVisitor<'n> for InlinedSizeVisitor {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, _node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
@@ -172,39 +174,44 @@ impl<'n> TreeNodeVisitor<'n> for Scales {
         self.heights.push(highest.map_or(0, |highest| highest + subqueries + usize::from(!merges)));
         // Subqueries are visited before inputs. They are skipped here, because each is read as a single value.
         let inputs = &below[subqueries..];
-        let joined: Vec<Weight> = inputs.iter().flatten().copied().collect();
+        let joined: Vec<InlinedSize> = inputs.iter().flatten().copied().collect();
         let schema = joined_schema(node)?;
         let exprs = node.expressions();
-        let mut weights = Vec::with_capacity(exprs.len());
+        let mut sizes = Vec::with_capacity(exprs.len());
         for expr in &exprs {
-            let weight = weigh(expr, &schema, &joined)?;
-            self.heaviest.depth = self.heaviest.depth.max(weight.depth);
-            self.heaviest.terms = self.heaviest.terms.max(weight.terms);
-            self.heaviest.all = self.heaviest.all.saturating_add(weight.terms);
-            weights.push(weight);
+            let size = inlined_size(expr, &schema, &joined)?;
+            self.summary.depth = self.summary.depth.max(size.depth);
+            self.summary.terms = self.summary.terms.max(size.terms);
+            self.summary.total_terms = self.summary.total_terms.saturating_add(size.terms);
+            sizes.push(size);
         }
-        self.done.push(outputs(node, weights, inputs, joined));
+        self.done.push(output_sizes(node, sizes, inputs, joined));
         Ok(TreeNodeRecursion::Continue)
     }
 }
 
 /// Returns the sizes of a node's output columns. The results of aggregates, windows and scans are never inlined, so
 /// each counts as one term.
-fn outputs(node: &LogicalPlan, exprs: Vec<Weight>, inputs: &[Vec<Weight>], joined: Vec<Weight>) -> Vec<Weight> {
+fn output_sizes(
+    node: &LogicalPlan,
+    exprs: Vec<InlinedSize>,
+    inputs: &[Vec<InlinedSize>],
+    joined: Vec<InlinedSize>,
+) -> Vec<InlinedSize> {
     let width = node.schema().fields().len();
     let mut columns = match node {
         LogicalPlan::Projection(_) => exprs,
         LogicalPlan::Aggregate(aggregate) => exprs.into_iter().take(aggregate.group_expr.len()).collect(),
         LogicalPlan::Union(_) => {
-            let heavier = |i: usize| {
+            let max_over_inputs = |i: usize| {
                 let all = inputs.iter().filter_map(|input| input.get(i));
-                all.fold(Weight::default(), |a, b| Weight { depth: a.depth.max(b.depth), terms: a.terms.max(b.terms) })
+                all.fold(InlinedSize::default(), |a, b| InlinedSize { depth: a.depth.max(b.depth), terms: a.terms.max(b.terms) })
             };
-            (0..width).map(heavier).collect()
+            (0..width).map(max_over_inputs).collect()
         }
         _ => joined,
     };
-    columns.resize(width, Weight { depth: 0, terms: 1 });
+    columns.resize(width, InlinedSize { depth: 0, terms: 1 });
     columns
 }
 
@@ -217,12 +224,12 @@ fn joined_schema(node: &LogicalPlan) -> Result<DFSchema> {
 }
 
 /// Returns the inlined size of `expr`, given the sizes of the columns of `schema`.
-fn weigh(expr: &Expr, schema: &DFSchema, columns: &[Weight]) -> Result<Weight> {
+fn inlined_size(expr: &Expr, schema: &DFSchema, columns: &[InlinedSize]) -> Result<InlinedSize> {
     struct Walk<'a> {
         schema: &'a DFSchema,
-        columns: &'a [Weight],
-        above: u64,
-        found: Weight,
+        columns: &'a [InlinedSize],
+        current_depth: u64,
+        found: InlinedSize,
     }
     impl<'n> TreeNodeVisitor<'n> for Walk<'_> {
         type Node = Expr;
@@ -230,28 +237,28 @@ fn weigh(expr: &Expr, schema: &DFSchema, columns: &[Weight]) -> Result<Weight> {
         fn f_down(&mut self, expr: &'n Expr) -> Result<TreeNodeRecursion> {
             let inner = match expr {
                 Expr::Column(column) => {
-                    let known = self.schema.maybe_index_of_column(column).and_then(|i| self.columns.get(i));
-                    known.copied().unwrap_or(Weight { depth: 0, terms: 1 })
+                    let column_size = self.schema.maybe_index_of_column(column).and_then(|i| self.columns.get(i));
+                    column_size.copied().unwrap_or(InlinedSize { depth: 0, terms: 1 })
                 }
-                Expr::Literal(..) | Expr::Alias(_) => Weight { depth: 0, terms: 1 },
+                Expr::Literal(..) | Expr::Alias(_) => InlinedSize { depth: 0, terms: 1 },
                 _ => {
-                    self.above += 1;
-                    Weight { depth: 0, terms: 1 }
+                    self.current_depth += 1;
+                    InlinedSize { depth: 0, terms: 1 }
                 }
             };
-            self.found.depth = self.found.depth.max(self.above.saturating_add(inner.depth));
+            self.found.depth = self.found.depth.max(self.current_depth.saturating_add(inner.depth));
             self.found.terms = self.found.terms.saturating_add(inner.terms);
             Ok(TreeNodeRecursion::Continue)
         }
 
         fn f_up(&mut self, expr: &'n Expr) -> Result<TreeNodeRecursion> {
             if !matches!(expr, Expr::Column(_) | Expr::Literal(..) | Expr::Alias(_)) {
-                self.above -= 1;
+                self.current_depth -= 1;
             }
             Ok(TreeNodeRecursion::Continue)
         }
     }
-    let mut walk = Walk { schema, columns, above: 0, found: Weight::default() };
+    let mut walk = Walk { schema, columns, current_depth: 0, found: InlinedSize::default() };
     expr.visit(&mut walk)?;
     Ok(walk.found)
 }

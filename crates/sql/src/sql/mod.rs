@@ -3,29 +3,26 @@
 //! Every user query goes through [`plan`] or one of its variants, which use DataFusion's SQL planner. Views are
 //! inlined, parameters are replaced by their values, and the current time is fixed. Planning never reads a row.
 
-pub mod at_work;
 pub mod bundles;
-mod catalog;
-mod distinct_from;
+pub(crate) mod catalog;
+mod dialect_aliases;
 mod division;
-mod elsewhere;
+mod error_messages;
 pub mod history;
 mod limits;
-pub(crate) mod mentions;
-mod message;
-mod namesakes;
-mod nulls;
 mod params;
+mod parse;
+pub(crate) mod partition_predicates;
 mod planning_cost;
-mod reached;
-mod rules;
+pub mod prepare_diff;
+pub(crate) mod rules;
 pub mod scoring;
 mod shape;
 mod syntax;
 #[cfg(test)]
 mod tests;
-mod text;
 mod unsupported;
+mod view_dependencies;
 pub(crate) mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,17 +38,17 @@ use futures::future::BoxFuture;
 
 use crate::deadline;
 use bundles::ColumnBundles;
-use catalog::{Names, Scope};
-use message::planning_error;
-pub use message::{JOB_PATH, in_our_words, message};
-pub use reached::reached;
-use sheaf_job::{ErrorKind, JobError, Param};
+use catalog::{QueryScope, ViewRegistry};
+use error_messages::planning_error;
+pub use error_messages::{JOB_PATH, message, normalize_error_message};
+pub use parse::plan_expression;
+use sheaf_job::{ErrorKind, JobError, JobParam};
 use syntax::wide_table;
-pub use text::plan_expression;
+pub use view_dependencies::view_dependencies;
 
 /// A base table that SQL can refer to.
 #[derive(Debug, Clone)]
-pub struct TableShape {
+pub struct SqlTable {
     /// The table's name in SQL.
     pub name: String,
     /// The table's schema.
@@ -62,7 +59,7 @@ pub struct TableShape {
 
 /// A view: a named SQL query over the base tables and earlier views.
 #[derive(Debug, Clone)]
-pub struct ViewText {
+pub struct SqlView {
     /// The view's name in SQL.
     pub name: String,
     /// The query that defines the view.
@@ -70,16 +67,16 @@ pub struct ViewText {
     /// The view's path in the job file, for error messages.
     pub path: String,
     /// Whether the view replaces an earlier table or view of the same name.
-    pub again: bool,
+    pub replaces_existing: bool,
 }
 
 /// Converts the views of a dataset document to the form that the planner takes.
-pub fn view_texts(views: &[crate::source::View]) -> Vec<ViewText> {
-    let text = |view: &crate::source::View| ViewText {
+pub fn to_sql_views(views: &[sheaf_formats::source::StoredView]) -> Vec<SqlView> {
+    let text = |view: &sheaf_formats::source::StoredView| SqlView {
         name: view.name.clone(),
         sql: view.sql.clone(),
         path: format!("tables.{}.sql", view.name),
-        again: view.again,
+        replaces_existing: view.again,
     };
     views.iter().map(text).collect()
 }
@@ -100,7 +97,7 @@ pub enum QueryShape {
 
 /// A query that has been planned and validated.
 #[derive(Debug, Clone)]
-pub struct Query {
+pub struct PlannedQuery {
     /// The unoptimized logical plan, with views inlined and the determinism rules applied. It may contain [`bundles`].
     pub plan: LogicalPlan,
     /// Whether the query is row-wise.
@@ -124,54 +121,54 @@ pub struct Query {
 /// runs.
 pub async fn plan(
     session: &SessionContext,
-    tables: &[TableShape],
-    views: &[ViewText],
+    tables: &[SqlTable],
+    views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<Query, JobError> {
-    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, true).await
+) -> Result<PlannedQuery, JobError> {
+    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: false }, true).await
 }
 
 /// Plans a query like [`plan`], but without bundles, for callers that need each column separately.
 pub(crate) async fn plan_without_bundles(
     session: &SessionContext,
-    tables: &[TableShape],
-    views: &[ViewText],
+    tables: &[SqlTable],
+    views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<Query, JobError> {
-    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, false).await
+) -> Result<PlannedQuery, JobError> {
+    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: false }, false).await
 }
 
 /// Plans an ad-hoc query like [`plan`]. Its result is only displayed, so a top-level LIMIT does not require an ORDER
 /// BY.
-pub async fn plan_question(
+pub async fn plan_ad_hoc_query(
     session: &SessionContext,
-    tables: &[TableShape],
-    views: &[ViewText],
+    tables: &[SqlTable],
+    views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<Query, JobError> {
-    planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: true }, true).await
+) -> Result<PlannedQuery, JobError> {
+    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: true }, true).await
 }
 
 /// The arguments of [`plan`].
 struct PlanRequest<'a> {
     session: &'a SessionContext,
-    tables: &'a [TableShape],
-    views: &'a [ViewText],
+    tables: &'a [SqlTable],
+    views: &'a [SqlView],
     sql: &'a str,
-    values: &'a BTreeMap<String, Param>,
+    values: &'a BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &'a str,
     /// Whether a top-level LIMIT without ORDER BY is allowed.
-    any_rows: bool,
+    allow_unordered_limit: bool,
 }
 
 /// Plans a request with bundles if that is allowed and possible, and otherwise without.
@@ -180,9 +177,9 @@ struct PlanRequest<'a> {
 /// crates also has to prove that it is `Send`. For DataFusion's generic SQL planner that takes minutes. The other entry
 /// points that return a `BoxFuture` (planning, opening a reader, running a query) do so for the same reason.
 #[inline(never)]
-fn planned<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, Result<Query, JobError>> {
+fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, Result<PlannedQuery, JobError>> {
     let mut bundles = if may_bundle { ColumnBundles::choose(request.tables, request.views, request.sql) } else { None };
-    Box::pin(deadline::limit(async move {
+    Box::pin(deadline::with_deadline(async move {
         // Without bundles there is always a plan or an error, so this runs at most twice.
         loop {
             if let Some(query) = plan_in_scope(request, bundles.take()).await? {
@@ -193,21 +190,21 @@ fn planned<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture<'a, 
 }
 
 /// Plans the views and then the query. Returns `None` if one of them cannot be planned with the bundles.
-async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<Query>, JobError> {
-    let &PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows } = request;
-    let mut scope = Scope::new(session, tables, bundles)?;
-    let mut known = Names::default();
+async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<PlannedQuery>, JobError> {
+    let &PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: any_rows } = request;
+    let mut scope = QueryScope::new(session, tables, bundles)?;
+    let mut view_info = ViewRegistry::default();
     for view in views {
         let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
-        let planned = one(&scope, &known, &view_sql, values, now_ns, (&view.path, false)).await?;
-        let Some(Planned { mut query, relations }) = planned else { return Ok(None) };
+        let planned = plan_statement(&scope, &view_info, &view_sql, values, now_ns, (&view.path, false)).await?;
+        let Some(PlannedStatement { mut query, relations }) = planned else { return Ok(None) };
         query.warnings.extend(warnings);
-        let planned = Planned { query: query.unordered(&view.path), relations };
-        known.add(view, &planned);
+        let planned = PlannedStatement { query: query.without_ordering(&view.path), relations };
+        view_info.add(view, &planned);
         scope.add_view(view, planned.query.plan)?;
     }
-    let planned = one(&scope, &known, sql, values, now_ns, (path, any_rows)).await?;
-    let Some(Planned { mut query, .. }) = planned else { return Ok(None) };
+    let planned = plan_statement(&scope, &view_info, sql, values, now_ns, (path, any_rows)).await?;
+    let Some(PlannedStatement { mut query, .. }) = planned else { return Ok(None) };
     if scope.bundles.is_some() {
         query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;
     }
@@ -215,55 +212,57 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
 }
 
 /// A planned query or view, with its number of table references.
-struct Planned {
-    query: Query,
+struct PlannedStatement {
+    query: PlannedQuery,
     /// The number of base table references, counting repeats.
     relations: u64,
 }
 
 /// Parses, binds and plans one statement, without applying Sheaf's rules.
 async fn plan_as_written(
-    scope: &Scope,
-    known: &Names,
+    scope: &QueryScope,
+    view_info: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
-    let (plan, seen, used) = plan_of_any_size(scope, known, sql, values, now_ns, path).await?;
+) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
+    let (plan, seen, used) = plan_of_any_size(scope, view_info, sql, values, now_ns, path).await?;
     limits::check(&plan, path)?;
     Ok((plan, seen, used))
 }
 
 /// Does the same as [`plan_as_written`], without checking the size of the plan.
 async fn plan_of_any_size(
-    scope: &Scope,
-    known: &Names,
+    scope: &QueryScope,
+    view_info: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
+) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
     // Aggregate name collisions are resolved only if planning fails without that, because it changes column names.
-    let mut apart = false;
+    let mut disambiguate = false;
     let (plan, seen, used) = loop {
-        let mut statement = text::parse(sql, path)?;
+        let mut statement = parse::parse(sql, path)?;
         if let Some(bundles) = &scope.bundles {
             bundles.bundle_select_lists(&mut statement);
         }
-        let seen = text::inspect(&mut statement, known, path)?;
+        let seen = parse::inspect(&mut statement, view_info, path)?;
         limits::check_windows(&mut statement, path)?;
         planning_cost::check_statement(&mut statement, path)?;
         let used = params::bind(&mut statement, values, now_ns, path)?;
-        if apart {
-            namesakes::tell_apart(&mut statement, scope);
+        if disambiguate {
+            crate::workarounds::aggregate_name_collisions::disambiguate_aggregates(&mut statement, scope);
         }
         syntax::rewrite(&mut statement, scope, path)?;
         let is_wide = wide_table::replace_wildcard(&mut statement, scope);
         let plan = scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await;
         match if is_wide { plan.and_then(wide_table::remove_projection) } else { plan } {
             Ok(plan) => break (plan, seen, used),
-            Err(e) if !apart && namesakes::met(&e) => apart = true,
+            Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&e) => {
+                disambiguate = true
+            }
             Err(e) => return Err(planning_error(&e, scope, sql, path)),
         }
     };
@@ -275,7 +274,7 @@ async fn plan_of_any_size(
 }
 
 /// Returns whether an error is about a column that no table has, so that planning without bundles would give it too.
-fn is_unknown_everywhere(error: &JobError, scope: &Scope) -> bool {
+fn is_unknown_everywhere(error: &JobError, scope: &QueryScope) -> bool {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return false };
     // DataFusion renames a repeated column `a` of a subquery to `a:1`.
     let is_generated = name.starts_with(crate::bundle_schema::PREFIX) || name.contains(':');
@@ -283,16 +282,16 @@ fn is_unknown_everywhere(error: &JobError, scope: &Scope) -> bool {
 }
 
 /// Plans one statement and applies Sheaf's rules. Returns `None` if the scope has bundles and the statement needs their columns.
-async fn one(
-    scope: &Scope,
-    known: &Names,
+async fn plan_statement(
+    scope: &QueryScope,
+    view_info: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, Param>,
+    values: &BTreeMap<String, JobParam>,
     now_ns: i64,
-    (path, any_rows): (&str, bool),
-) -> Result<Option<Planned>, JobError> {
+    (path, allow_unordered_limit): (&str, bool),
+) -> Result<Option<PlannedStatement>, JobError> {
     let needs_columns = |plan: &LogicalPlan| scope.bundles.is_some() && !bundles::only_passes_bundles(plan);
-    let (plan, seen, used) = match plan_of_any_size(scope, known, sql, values, now_ns, path).await {
+    let (plan, seen, used) = match plan_of_any_size(scope, view_info, sql, values, now_ns, path).await {
         Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, scope) => return Ok(None),
         written => written?,
     };
@@ -304,51 +303,52 @@ async fn one(
     }
     let divisions = division::warnings(&plan, path);
     syntax::check(&plan, path)?;
-    let plan = rules::as_sql_has_it(plan, path)?;
+    let plan = rules::enforce_sql_semantics(plan, path)?;
     limits::check(&plan, path)?;
-    let plan = rules::apply(plan, scope.state.config_options(), path, any_rows)?;
+    let plan = rules::apply(plan, scope.state.config_options(), path, allow_unordered_limit)?;
     if needs_columns(&plan) {
         return Ok(None);
     }
-    let inherited = known.of(&seen.views);
-    let mut query = Query {
-        shape: shape::of(&plan),
+    let inherited = view_info.combined_metadata(&seen.views);
+    let mut query = PlannedQuery {
+        shape: shape::classify_plan(&plan),
         tables: base_tables(&plan).map_err(|e| JobError::at(path, message(&e)))?,
         plan,
-        uses_now: seen.clock || used.clock || inherited.uses_now,
+        uses_now: seen.uses_clock || used.clock || inherited.uses_now,
         params: inherited.params,
         warnings: inherited.warnings,
     };
     query.params.extend(used.names);
     query.warnings.extend(divisions);
-    Ok(Some(Planned { query, relations: seen.relations }))
+    Ok(Some(PlannedStatement { query, relations: seen.relations }))
 }
 
-impl Query {
+impl PlannedQuery {
     /// Removes a top-level ORDER BY without LIMIT, and adds a warning. Stored rows use the canonical order, and views
     /// are unordered.
-    pub fn unordered(mut self, path: &str) -> Self {
+    pub fn without_ordering(mut self, path: &str) -> Self {
         if let Some(plan) = shape::without_order(&self.plan) {
-            self.shape = shape::of(&plan);
+            self.shape = shape::classify_plan(&plan);
             self.plan = plan;
-            self.warnings.push(format!("{path}: ORDER BY without LIMIT has no effect: stored rows are written in a canonical order"));
+            self.warnings
+                .push(format!("{path}: ORDER BY without LIMIT has no effect: stored rows are written in a canonical order"));
         }
         self
     }
 
     /// Returns the table of a row-wise query, or an error that names the first operation that is not row-wise.
-    pub fn row_wise(&self, path: &str) -> Result<&str, JobError> {
+    pub fn row_wise_table(&self, path: &str) -> Result<&str, JobError> {
         match &self.shape {
             QueryShape::RowWise { table, .. } => Ok(table),
             QueryShape::General => {
-                let error = text::unsupported(path, shape::why_general(&self.plan));
+                let error = parse::unsupported(path, shape::first_non_row_wise_operation(&self.plan));
                 Err(error.hint("the query may only filter rows and compute columns of one table: SELECT … FROM table WHERE …"))
             }
         }
     }
 
     /// Returns whether this is a row-wise query that may drop rows.
-    pub fn filtered(&self) -> bool {
+    pub fn is_filtered(&self) -> bool {
         matches!(self.shape, QueryShape::RowWise { filtered: true, .. })
     }
 }
@@ -365,7 +365,7 @@ fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::commo
 }
 
 /// Returns the SQL that selects all rows and columns of a table.
-pub fn whole_table(name: &str) -> String {
+pub fn select_all_sql(name: &str) -> String {
     format!("SELECT * FROM \"{}\"", name.replace('"', "\"\""))
 }
 

@@ -9,16 +9,16 @@ use std::ops::ControlFlow;
 use chrono::{DateTime, NaiveDate, SecondsFormat};
 use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr, Statement, TimezoneInfo, Value};
 
-use sheaf_job::{JobError, Param};
+use sheaf_job::{JobError, JobParam};
 
-use crate::sql::walk::expressions;
+use crate::sql::walk::visit_expressions;
 
 /// Name of the built-in parameter that holds the job's timestamp.
 pub(crate) const NOW: &str = "now";
 
 /// The parameters that a statement uses.
 #[derive(Debug, Default)]
-pub(crate) struct Used {
+pub(crate) struct UsedParams {
     /// Names of the job parameters.
     pub(crate) names: BTreeSet<String>,
     /// Whether the built-in `$now` is used.
@@ -28,12 +28,12 @@ pub(crate) struct Used {
 /// Replaces every placeholder with its value. `path` locates the SQL in error messages.
 pub(crate) fn bind(
     statement: &mut Statement,
-    params: &BTreeMap<String, Param>,
+    params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
-) -> Result<Used, JobError> {
-    let mut used = Used::default();
-    let flow = expressions(statement, |expr| match replacement(expr, params, now_ns, &mut used) {
+) -> Result<UsedParams, JobError> {
+    let mut used = UsedParams::default();
+    let flow = visit_expressions(statement, |expr| match replacement(expr, params, now_ns, &mut used) {
         Ok(None) => ControlFlow::Continue(()),
         Ok(Some(bound)) => {
             *expr = bound;
@@ -49,9 +49,9 @@ pub(crate) fn bind(
 
 fn replacement(
     expr: &Expr,
-    params: &BTreeMap<String, Param>,
+    params: &BTreeMap<String, JobParam>,
     now_ns: i64,
-    used: &mut Used,
+    used: &mut UsedParams,
 ) -> Result<Option<Expr>, (String, String)> {
     let Expr::Value(value) = expr else { return Ok(None) };
     let Value::Placeholder(id) = &value.value else { return Ok(None) };
@@ -66,27 +66,27 @@ fn replacement(
             let now = DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(SecondsFormat::Nanos, true);
             Ok(Some(cast(now, DataType::Timestamp(None, TimezoneInfo::None))))
         }
-        None => Err((format!("unknown parameter `{id}`"), known(params))),
+        None => Err((format!("unknown parameter `{id}`"), known_params_hint(params))),
     }
 }
 
-fn known(params: &BTreeMap<String, Param>) -> String {
+fn known_params_hint(params: &BTreeMap<String, JobParam>) -> String {
     let names: Vec<_> = params.keys().map(|k| format!("${k}")).chain([format!("${NOW}")]).collect();
     format!("known parameters: {}", names.join(", "))
 }
 
-fn literal(param: &Param) -> Result<Expr, String> {
+fn literal(param: &JobParam) -> Result<Expr, String> {
     Ok(match param {
-        Param::Bool(value) => Expr::value(Value::Boolean(*value)),
-        Param::Int(value) => cast(value.to_string(), DataType::BigInt(None)),
+        JobParam::Bool(value) => Expr::value(Value::Boolean(*value)),
+        JobParam::Int(value) => cast(value.to_string(), DataType::BigInt(None)),
         // `{:?}` writes the shortest string that round-trips exactly.
-        Param::Float(value) => cast(format!("{value:?}"), DataType::Double(ExactNumberInfo::None)),
-        Param::Text(value) => text(value),
-        Param::Date(value) => {
+        JobParam::Float(value) => cast(format!("{value:?}"), DataType::Double(ExactNumberInfo::None)),
+        JobParam::Text(value) => string_literal(value),
+        JobParam::Date(value) => {
             NaiveDate::parse_from_str(value, "%Y-%m-%d").map_err(|e| format!("`{value}` is not a date: {e}"))?;
             cast(value.clone(), DataType::Date)
         }
-        Param::Timestamp(value) => {
+        JobParam::Timestamp(value) => {
             arrow::compute::kernels::cast_utils::string_to_timestamp_nanos(value)
                 .map_err(|e| format!("`{value}` is not a timestamp: {e}"))?;
             cast(value.clone(), DataType::Timestamp(None, TimezoneInfo::None))
@@ -94,10 +94,10 @@ fn literal(param: &Param) -> Result<Expr, String> {
     })
 }
 
-fn text(value: &str) -> Expr {
+fn string_literal(value: &str) -> Expr {
     Expr::value(Value::SingleQuotedString(value.to_owned()))
 }
 
 fn cast(value: String, data_type: DataType) -> Expr {
-    Expr::Cast { kind: CastKind::Cast, expr: Box::new(text(&value)), data_type, array: false, format: None }
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(string_literal(&value)), data_type, array: false, format: None }
 }

@@ -22,14 +22,14 @@ const MAX_BRANCHES: usize = 500;
 
 /// Checks the SELECT lists as they are written, because building their plan is quadratic already.
 pub(super) fn check_statement(statement: &mut Statement, path: &str) -> Result<(), JobError> {
-    let mut widths = StepWidths::default();
+    let mut widths = NodeWidths::default();
     let _ = walk(statement, &mut widths);
     widths.check(path)
 }
 
 /// Checks a plan whose views are inlined and whose wildcards are expanded.
 pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
-    let (mut widths, mut unions, mut subqueries) = (StepWidths::default(), 0, 0);
+    let (mut widths, mut unions, mut subqueries) = (NodeWidths::default(), 0, 0);
     let visit = plan.apply_with_subqueries(|node| {
         match node {
             LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_) => {
@@ -56,12 +56,12 @@ pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError>
 }
 
 #[derive(Default)]
-struct StepWidths {
+struct NodeWidths {
     widest: usize,
     sum_of_squares: u64,
 }
 
-impl StepWidths {
+impl NodeWidths {
     fn add(&mut self, width: usize) {
         self.widest = self.widest.max(width);
         self.sum_of_squares = self.sum_of_squares.saturating_add((width as u64).saturating_pow(2));
@@ -84,7 +84,7 @@ impl StepWidths {
     }
 }
 
-impl VisitorMut for StepWidths {
+impl VisitorMut for NodeWidths {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {

@@ -6,17 +6,17 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use super::QueryShape;
 
 /// Returns the [`QueryShape`] of a plan.
-pub(super) fn of(plan: &LogicalPlan) -> QueryShape {
-    let mut walk = Walk::default();
-    match (walk.node(plan), walk.table) {
+pub(super) fn classify_plan(plan: &LogicalPlan) -> QueryShape {
+    let mut walk = RowWiseChecker::default();
+    match (walk.check_node(plan), walk.table) {
         (Ok(()), Some(table)) => QueryShape::RowWise { table, filtered: walk.filtered },
         _ => QueryShape::General,
     }
 }
 
 /// Returns the name of the first operation in a plan that is not row-wise.
-pub(super) fn why_general(plan: &LogicalPlan) -> &'static str {
-    Walk::default().node(plan).err().unwrap_or("this kind of query")
+pub(super) fn first_non_row_wise_operation(plan: &LogicalPlan) -> &'static str {
+    RowWiseChecker::default().check_node(plan).err().unwrap_or("this kind of query")
 }
 
 /// Returns the plan without its top-level ORDER BY, or `None` if it has none or the sort has a row limit.
@@ -34,33 +34,33 @@ pub(super) fn without_order(plan: &LogicalPlan) -> Option<LogicalPlan> {
 }
 
 #[derive(Default)]
-struct Walk {
+struct RowWiseChecker {
     table: Option<String>,
     filtered: bool,
 }
 
-impl Walk {
-    fn node(&mut self, plan: &LogicalPlan) -> Result<(), &'static str> {
+impl RowWiseChecker {
+    fn check_node(&mut self, plan: &LogicalPlan) -> Result<(), &'static str> {
         for expr in plan.expressions() {
-            row_wise(&expr)?;
+            check_row_wise_expr(&expr)?;
         }
         match plan {
-            LogicalPlan::Projection(p) => self.node(&p.input),
-            LogicalPlan::SubqueryAlias(a) => self.node(&a.input),
+            LogicalPlan::Projection(p) => self.check_node(&p.input),
+            LogicalPlan::SubqueryAlias(a) => self.check_node(&a.input),
             LogicalPlan::Filter(f) => {
                 self.filtered = true;
-                self.node(&f.input)
+                self.check_node(&f.input)
             }
             LogicalPlan::TableScan(scan) => {
                 self.table = Some(scan.table_name.table().to_owned());
                 Ok(())
             }
-            other => Err(name(other)),
+            other => Err(operation_name(other)),
         }
     }
 }
 
-fn name(plan: &LogicalPlan) -> &'static str {
+fn operation_name(plan: &LogicalPlan) -> &'static str {
     match plan {
         LogicalPlan::Join(_) => "joins",
         LogicalPlan::Aggregate(_) => "aggregates",
@@ -78,19 +78,19 @@ fn name(plan: &LogicalPlan) -> &'static str {
     }
 }
 
-fn row_wise(expr: &Expr) -> Result<(), &'static str> {
-    let mut refused = None;
+fn check_row_wise_expr(expr: &Expr) -> Result<(), &'static str> {
+    let mut unsupported = None;
     let walk = expr.apply(|node| {
-        refused = match node {
+        unsupported = match node {
             Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_) => Some("subqueries"),
             Expr::AggregateFunction(_) => Some("aggregates"),
             Expr::WindowFunction(_) => Some("window functions"),
             Expr::Unnest(_) => Some("UNNEST"),
             _ => None,
         };
-        Ok(if refused.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        Ok(if unsupported.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    match (walk, refused) {
+    match (walk, unsupported) {
         (Ok(_), None) => Ok(()),
         (_, what) => Err(what.unwrap_or("this kind of query")),
     }

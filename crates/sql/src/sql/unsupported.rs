@@ -11,7 +11,7 @@ pub(super) const TABLESAMPLE: &str = "TABLESAMPLE";
 pub(super) const GROUP_BY_MODIFIER: &str = "a modifier after GROUP BY";
 
 /// Returns the name of an unsupported kind of table.
-pub(super) fn table(factor: &TableFactor) -> Option<&'static str> {
+pub(super) fn unsupported_table(factor: &TableFactor) -> Option<&'static str> {
     match factor {
         TableFactor::Pivot { .. } => Some(PIVOT),
         TableFactor::Unpivot { .. } => Some(UNPIVOT),
@@ -25,12 +25,12 @@ pub(super) fn table(factor: &TableFactor) -> Option<&'static str> {
 }
 
 /// Returns the name of an unsupported clause of a SELECT.
-pub(super) fn clause(select: &Select) -> Option<&'static str> {
+pub(super) fn unsupported_select_clause(select: &Select) -> Option<&'static str> {
     (!select.lateral_views.is_empty()).then_some(LATERAL_VIEW)
 }
 
 /// Returns the name of an unsupported kind of expression.
-pub(super) fn expression(expr: &Expr) -> Option<&'static str> {
+pub(super) fn unsupported_expression(expr: &Expr) -> Option<&'static str> {
     match expr {
         Expr::JsonAccess { .. } => Some(JSON_PATH),
         Expr::Collate { .. } => Some("COLLATE"),

@@ -11,16 +11,16 @@ use datafusion::sql::sqlparser::ast::{
 
 /// Visits every node of `sql`, calling the visitor before and after the node's children.
 pub(crate) fn walk<V: VisitorMut>(sql: &mut impl VisitMut, visitor: &mut V) -> ControlFlow<V::Break> {
-    let mut keeps = Keeps { visitor, broken: None };
-    let _ = sql.visit(&mut Any(&mut keeps));
-    match keeps.broken {
-        Some(broken) => ControlFlow::Break(broken),
+    let mut recorder = BreakRecorder { visitor, break_value: None };
+    let _ = sql.visit(&mut DynVisitor(&mut recorder));
+    match recorder.break_value {
+        Some(break_value) => ControlFlow::Break(break_value),
         None => ControlFlow::Continue(()),
     }
 }
 
 /// Calls `visit` on every expression, innermost first.
-pub(crate) fn expressions<B>(sql: &mut impl VisitMut, look: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
+pub(crate) fn visit_expressions<B>(sql: &mut impl VisitMut, visit: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
     struct Each<F>(F);
 
     impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for Each<F> {
@@ -31,35 +31,35 @@ pub(crate) fn expressions<B>(sql: &mut impl VisitMut, look: impl FnMut(&mut Expr
         }
     }
 
-    walk(sql, &mut Each(look))
+    walk(sql, &mut Each(visit))
 }
 
 /// Adapts a visitor to `Break = ()` by storing its break value.
-struct Keeps<'a, V: VisitorMut> {
+struct BreakRecorder<'a, V: VisitorMut> {
     visitor: &'a mut V,
-    broken: Option<V::Break>,
+    break_value: Option<V::Break>,
 }
 
 /// A type-erased visitor. It is the only type for which sqlparser's traversal is instantiated.
-struct Any<'a>(&'a mut dyn VisitorMut<Break = ()>);
+struct DynVisitor<'a>(&'a mut dyn VisitorMut<Break = ()>);
 
 macro_rules! hooks {
     ($($hook:ident: $node:ty,)*) => {
-        impl<V: VisitorMut> VisitorMut for Keeps<'_, V> {
+        impl<V: VisitorMut> VisitorMut for BreakRecorder<'_, V> {
             type Break = ();
 
             $(fn $hook(&mut self, node: &mut $node) -> ControlFlow<()> {
                 match self.visitor.$hook(node) {
                     ControlFlow::Continue(()) => ControlFlow::Continue(()),
                     ControlFlow::Break(broken) => {
-                        self.broken = Some(broken);
+                        self.break_value = Some(broken);
                         ControlFlow::Break(())
                     }
                 }
             })*
         }
 
-        impl VisitorMut for Any<'_> {
+        impl VisitorMut for DynVisitor<'_> {
             type Break = ();
 
             $(fn $hook(&mut self, node: &mut $node) -> ControlFlow<()> {

@@ -7,22 +7,23 @@ use object_store::StaticCredentialProvider;
 use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
 use serde::Deserialize;
 
-use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
-use super::patience::Patient;
+use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: Kind = Kind { scheme: "az", also: &["azure", "abfs", "abfss", "wasb", "wasbs"], is_web: false, open };
+pub(super) static KIND: StoreBackend =
+    StoreBackend { scheme: "az", scheme_aliases: &["azure", "abfs", "abfss", "wasb", "wasbs"], is_web: false, open };
 
 /// The connection settings of a container.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Settings {
+struct AzureSettings {
     /// The storage account. If it is not set and `credentials` is, it comes from `AZURE_STORAGE_ACCOUNT`.
     account: Option<String>,
     access_key: Option<String>,
     /// A shared access signature, as the portal shows it.
     sas_token: Option<String>,
-    credentials: Option<Credentials>,
+    credentials: Option<CredentialSource>,
     /// The URL of the account's blob service. The default is Azure's public endpoint.
     endpoint: Option<String>,
     /// Allows an `http://` endpoint.
@@ -30,7 +31,7 @@ struct Settings {
 }
 
 /// The environment variables that Azure's tools and libraries read, with the option that each sets.
-const VARIABLES: [(&str, AzureConfigKey); 10] = [
+const AZURE_ENV_VARS: [(&str, AzureConfigKey); 10] = [
     ("AZURE_STORAGE_KEY", AzureConfigKey::AccessKey),
     ("AZURE_STORAGE_ACCOUNT_KEY", AzureConfigKey::AccessKey),
     ("AZURE_STORAGE_SAS_TOKEN", AzureConfigKey::SasKey),
@@ -45,10 +46,10 @@ const VARIABLES: [(&str, AzureConfigKey); 10] = [
 
 /// The number of leading entries of [`AZURE_ENV_VARS`] that are secrets. If none is set, object_store would request the
 /// machine's managed identity.
-const SECRETS: usize = 6;
+const SECRET_VAR_COUNT: usize = 6;
 
 /// The number of leading entries of [`AZURE_ENV_VARS`] that are account keys or SAS tokens.
-const KEYS: usize = 4;
+const ACCOUNT_KEY_VAR_COUNT: usize = 4;
 
 /// Converts Hadoop's `CONTAINER@ACCOUNT.dfs.core.windows.net` to `CONTAINER.ACCOUNT`. Neither name can contain a dot.
 pub(super) fn convert_hadoop_authority(authority: &str) -> Option<String> {
@@ -57,33 +58,34 @@ pub(super) fn convert_hadoop_authority(authority: &str) -> Option<String> {
     Some(format!("{container}.{account}"))
 }
 
-fn open(place: &str, access: &Access, environment: Environment<'_>) -> Opened {
-    let settings: Settings = access.read()?;
-    let asked = settings.credentials.is_some();
-    let named = || environment("AZURE_STORAGE_ACCOUNT").or_else(|| environment("AZURE_STORAGE_ACCOUNT_NAME"));
-    let (container, in_location) = place.split_once('.').map_or((place, None), |(container, account)| (container, Some(account)));
+fn open(authority: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let settings: AzureSettings = access.parse_as()?;
+    let uses_environment = settings.credentials.is_some();
+    let account_from_env = || environment("AZURE_STORAGE_ACCOUNT").or_else(|| environment("AZURE_STORAGE_ACCOUNT_NAME"));
+    let (container, in_location) =
+        authority.split_once('.').map_or((authority, None), |(container, account)| (container, Some(account)));
     if let Some((located, set)) = in_location.zip(settings.account.as_deref()).filter(|(located, set)| located != set) {
         return Err(format!("the location names the account `{located}`, but `account` is `{set}`; remove the setting"));
     }
-    let account = in_location.map(str::to_owned).or(settings.account).or_else(|| named().filter(|_| asked));
+    let account = in_location.map(str::to_owned).or(settings.account).or_else(|| account_from_env().filter(|_| uses_environment));
     let account = account.ok_or("the storage account is not set; set `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
         .with_account(account)
-        .with_retry(retry())
-        .with_client_options(client(settings.allow_http))
-        .with_http_connector(Patient);
+        .with_retry(retry_config())
+        .with_client_options(client_options(settings.allow_http))
+        .with_http_connector(IdleTimeoutConnector);
     if let Some(endpoint) = settings.endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    let is_secret_set = VARIABLES[..SECRETS].iter().any(|(name, _)| environment(name).is_some());
+    let is_secret_set = AZURE_ENV_VARS[..SECRET_VAR_COUNT].iter().any(|(name, _)| environment(name).is_some());
     builder = match (settings.access_key, settings.sas_token, settings.credentials) {
         (Some(key), None, None) => builder.with_access_key(key),
         (None, Some(token), None) => builder.with_config(AzureConfigKey::SasKey, token),
-        (None, None, Some(credentials)) if credentials == Credentials::Role || is_secret_set => {
+        (None, None, Some(credentials)) if credentials == CredentialSource::Role || is_secret_set => {
             // `credentials: role` ignores account keys and SAS tokens.
-            let first = if credentials == Credentials::Role { KEYS } else { 0 };
-            for (name, key) in VARIABLES.into_iter().skip(first) {
+            let first = if credentials == CredentialSource::Role { ACCOUNT_KEY_VAR_COUNT } else { 0 };
+            for (name, key) in AZURE_ENV_VARS.into_iter().skip(first) {
                 if let Some(value) = environment(name) {
                     builder = builder.with_config(key, value);
                 }
@@ -110,28 +112,28 @@ mod tests {
     use super::*;
 
     /// Builds a store and returns its display name. No request is made.
-    fn opened(settings: Value) -> Result<String, String> {
+    fn open_store(settings: Value) -> Result<String, String> {
         let environment = |name: &str| (name == "AZURE_STORAGE_ACCOUNT").then(|| "theirs".to_owned());
-        let access: Access = serde_json::from_value(settings).unwrap();
+        let access: StoreSettings = serde_json::from_value(settings).unwrap();
         open("box", &access, &environment).map(|store| store.to_string())
     }
 
     #[test]
-    fn settings_say_the_account_and_one_way_in() {
+    fn settings_need_an_account_and_at_most_one_credential() {
         for (settings, account) in [
             (json!({"account": "mine"}), "mine"),
             (json!({"account": "mine", "access_key": "a2V5"}), "mine"),
             (json!({"account": "mine", "sas_token": "?sv=1&sig=x"}), "mine"),
             (json!({"credentials": "environment"}), "theirs"),
         ] {
-            assert!(opened(settings).unwrap().contains(account));
+            assert!(open_store(settings).unwrap().contains(account));
         }
-        for (settings, said) in [
+        for (settings, expected) in [
             (json!({}), "the storage account is not set"),
             (json!({"acount": "mine"}), "unknown field `acount`"),
             (json!({"account": "mine", "access_key": "a2V5", "sas_token": "sig=x"}), "mutually exclusive"),
         ] {
-            assert!(opened(settings).unwrap_err().contains(said), "{said}");
+            assert!(open_store(settings).unwrap_err().contains(expected), "{expected}");
         }
     }
 }

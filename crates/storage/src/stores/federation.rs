@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::patience::SILENCE;
+use super::idle_timeout::IDLE_TIMEOUT;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
@@ -81,7 +81,7 @@ impl FederatedCredentials {
                   token `file` or `url`, or the key of a service account",
             ));
         }
-        let client = reqwest::Client::builder().timeout(SILENCE).redirect(reqwest::redirect::Policy::none()).build();
+        let client = reqwest::Client::builder().timeout(IDLE_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
         Ok(Some(Self { account, client: client.map_err(|e| invalid(&e))?, cached: Mutex::new(None) }))
     }
 

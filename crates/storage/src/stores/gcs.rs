@@ -7,40 +7,40 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use serde::Deserialize;
 
+use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
 use super::federation::FederatedCredentials;
-use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
-use super::patience::Patient;
+use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: Kind = Kind { scheme: "gs", also: &["gcs"], is_web: false, open };
+pub(super) static KIND: StoreBackend = StoreBackend { scheme: "gs", scheme_aliases: &["gcs"], is_web: false, open };
 
 /// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Settings {
+struct GcsSettings {
     /// A service account key file, or the file that `gcloud auth application-default login` writes.
     key_file: Option<String>,
-    credentials: Option<Credentials>,
+    credentials: Option<CredentialSource>,
     /// The URL of the service. The default is Google's public endpoint.
     endpoint: Option<String>,
     /// Allows an `http://` endpoint.
     allow_http: bool,
 }
 
-fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
-    let settings: Settings = access.read()?;
+fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let settings: GcsSettings = access.parse_as()?;
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
-        .with_retry(retry())
-        .with_client_options(client(settings.allow_http))
-        .with_http_connector(Patient);
+        .with_retry(retry_config())
+        .with_client_options(client_options(settings.allow_http))
+        .with_http_connector(IdleTimeoutConnector);
     if let Some(endpoint) = &settings.endpoint {
         builder = builder.with_base_url(endpoint);
     }
     let key = match (settings.key_file, settings.credentials) {
         (Some(_), Some(_)) => return Err("`key_file` and `credentials` are mutually exclusive; set only one".to_owned()),
         (Some(file), None) => Some(file),
-        (None, Some(Credentials::Environment)) => usual_file(environment),
+        (None, Some(CredentialSource::Environment)) => default_credentials_file(environment),
         (None, _) => None,
     };
     builder = match (key, settings.credentials) {
@@ -48,7 +48,7 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
             Some(federated) => builder.with_credentials(Arc::new(federated)),
             None => builder.with_application_credentials(file),
         },
-        (None, Some(Credentials::Role)) => builder,
+        (None, Some(CredentialSource::Role)) => builder,
         // Without explicit credentials, object_store would search for some by itself.
         (None, _) => {
             let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
@@ -62,10 +62,10 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
 
 /// Returns the file of the Application Default Credentials: the one in `GOOGLE_APPLICATION_CREDENTIALS`, or else the
 /// one that gcloud writes.
-fn usual_file(environment: Environment<'_>) -> Option<String> {
-    let usual = || {
+fn default_credentials_file(environment: EnvLookup<'_>) -> Option<String> {
+    let gcloud_file = || {
         let file = Path::new(&environment("HOME")?).join(".config/gcloud/application_default_credentials.json");
         file.is_file().then(|| file.to_string_lossy().into_owned())
     };
-    environment("GOOGLE_APPLICATION_CREDENTIALS").or_else(usual)
+    environment("GOOGLE_APPLICATION_CREDENTIALS").or_else(gcloud_file)
 }

@@ -5,11 +5,11 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use url::{Position, Url};
 
 use super::azure;
-use super::kinds::{self, Kind};
+use super::backends::{self, StoreBackend};
 
 /// A parsed location in a remote store.
-pub(super) struct Remote {
-    pub(super) kind: &'static Kind,
+pub(super) struct RemoteLocation {
+    pub(super) backend: &'static StoreBackend,
     /// The canonical scheme and bucket, without a trailing slash: `s3://bucket`.
     pub(super) root: String,
     pub(super) path: Path,
@@ -25,53 +25,57 @@ pub fn is_remote(location: &str) -> bool {
 }
 
 /// Parses a remote location. Path segments that are empty, `.` or `..` are rejected.
-pub(super) fn parse(location: &str) -> Result<Remote, String> {
+pub(super) fn parse(location: &str) -> Result<RemoteLocation, String> {
     let (scheme, rest) = location.split_once("://").ok_or("not a URL")?;
-    let kind = kinds::of(scheme).ok_or_else(|| {
-        let known: Vec<String> = kinds::ALL.iter().map(|kind| format!("{}://", kind.scheme)).collect();
+    let backend = backends::backend_for_scheme(scheme).ok_or_else(|| {
+        let known: Vec<String> = backends::BACKENDS.iter().map(|backend| format!("{}://", backend.scheme)).collect();
         format!("{scheme}:// is not supported; use a path, file://, {}", known.join(", "))
     })?;
-    if kind.is_web {
-        return web(kind, location);
+    if backend.is_web {
+        return parse_web_url(backend, location);
     }
-    let (place, key) = rest.split_once('/').unwrap_or((rest, ""));
-    let converted = (kind.scheme == azure::KIND.scheme).then(|| azure::convert_hadoop_authority(place)).flatten();
-    let place = converted.as_deref().unwrap_or(place);
+    let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+    let converted = (backend.scheme == azure::KIND.scheme).then(|| azure::convert_hadoop_authority(bucket)).flatten();
+    let bucket = converted.as_deref().unwrap_or(bucket);
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    if place.is_empty() || !place.chars().all(plain) {
-        return Err(format!("`{place}` is not a valid bucket name; expected {}://BUCKET/PATH", kind.scheme));
+    if bucket.is_empty() || !bucket.chars().all(plain) {
+        return Err(format!("`{bucket}` is not a valid bucket name; expected {}://BUCKET/PATH", backend.scheme));
     }
     let path = Path::parse(key).map_err(|e| e.to_string())?;
-    Ok(Remote { kind, root: format!("{}://{place}", kind.scheme), path })
+    Ok(RemoteLocation { backend, root: format!("{}://{bucket}", backend.scheme), path })
 }
 
 /// Parses an HTTP or HTTPS URL, which may have percent-escapes and a port.
-fn web(kind: &'static Kind, location: &str) -> Result<Remote, String> {
+fn parse_web_url(backend: &'static StoreBackend, location: &str) -> Result<RemoteLocation, String> {
     let url = Url::parse(location).map_err(|e| e.to_string())?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err("a URL must not contain a user name or password; configure credentials in SHEAF_STORES".to_owned());
     }
     if url.query().is_some() || url.fragment().is_some() {
-        return Err("URLs with a `?` or `#` are not supported; remove the query string or fragment, or download the file".to_owned());
+        return Err(
+            "URLs with a `?` or `#` are not supported; remove the query string or fragment, or download the file".to_owned()
+        );
     }
     // URL parsing removes `.` and `..` segments, so they must be detected in the original string.
     if location.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err("`..` is not allowed".to_owned());
     }
     let path = Path::from_url_path(url.path()).map_err(|e| e.to_string())?;
-    Ok(Remote { kind, root: url[..Position::BeforePath].to_owned(), path })
+    Ok(RemoteLocation { backend, root: url[..Position::BeforePath].to_owned(), path })
 }
 
 /// Returns the canonical scheme and bucket of a location, without a trailing slash. Returns `None` for a local or
 /// invalid location.
-pub fn root(location: &str) -> Option<String> {
+pub fn bucket_root(location: &str) -> Option<String> {
     is_remote(location).then(|| parse(location).ok()).flatten().map(|remote| remote.root)
 }
 
 /// Returns the canonical location of `path` in the same store as the location `sibling`.
-pub fn locate(like: &str, path: &Path) -> String {
-    match root(like) {
-        Some(root) if kinds::of(root.split(':').next().unwrap_or_default()).is_some_and(|kind| kind.is_web) => {
+pub fn canonical_location(sibling: &str, path: &Path) -> String {
+    match bucket_root(sibling) {
+        Some(root)
+            if backends::backend_for_scheme(root.split(':').next().unwrap_or_default()).is_some_and(|kind| kind.is_web) =>
+        {
             format!("{root}/{}", utf8_percent_encode(path.as_ref(), ESCAPED))
         }
         Some(root) => format!("{root}/{path}"),
@@ -85,11 +89,11 @@ mod tests {
     use super::*;
 
     fn canonical(location: &str) -> Result<String, String> {
-        parse(location).map(|remote| locate(location, &remote.path))
+        parse(location).map(|remote| canonical_location(location, &remote.path))
     }
 
     #[test]
-    fn locations_have_one_name() {
+    fn locations_are_canonicalized() {
         for (given, expected) in [
             ("s3://bucket/a/b.csv", "s3://bucket/a/b.csv"),
             ("s3a://bucket/a/", "s3://bucket/a"),
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_location_is_refused_with_the_reason() {
+    fn invalid_locations_are_rejected_with_a_reason() {
         for (given, expected) in [
             ("hdfs://n/x", "hdfs:// is not supported; use a path, file://, s3://"),
             ("s3:///x", "is not a valid bucket name"),
@@ -115,8 +119,8 @@ mod tests {
             ("https://host/x.csv?token=1", "with a `?`"),
             ("https://host/a/../b", "`..` is not allowed"),
         ] {
-            let refused = canonical(given).unwrap_err();
-            assert!(refused.contains(expected), "{given}: {refused}");
+            let error = canonical(given).unwrap_err();
+            assert!(error.contains(expected), "{given}: {error}");
         }
     }
 }

@@ -10,61 +10,64 @@ use async_trait::async_trait;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-use super::kinds::Environment;
+use super::backends::EnvLookup;
 
 /// The time for which keys are cached before the files are read again.
-const FRESH: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Entries that make the AWS tools obtain credentials in a way that Sheaf does not support.
 const INDIRECT_CREDENTIALS: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
 
 /// The settings of a profile.
 #[derive(Debug)]
-pub(super) struct Profile {
+pub(super) struct AwsProfile {
     /// `None` if the profile has no credentials, and an error if it has credentials that cannot be used.
-    pub(super) keys: Result<Option<Keys>, String>,
+    pub(super) keys: Result<Option<ProfileCredentials>, String>,
     pub(super) region: Option<String>,
     pub(super) endpoint: Option<String>,
 }
 
 /// A credential provider that reads the keys of a profile from its files.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct ProfileCredentials {
     name: String,
     files: [PathBuf; 2],
-    last: Mutex<(Instant, Arc<AwsCredential>)>,
+    cached: Mutex<(Instant, Arc<AwsCredential>)>,
 }
 
 /// Returns the named profile, else the one in `AWS_PROFILE`, else `default`. Only `default` may be missing.
-pub(super) fn find(name: Option<&str>, environment: Environment<'_>) -> Result<Profile, String> {
+pub(super) fn load_profile(name: Option<&str>, environment: EnvLookup<'_>) -> Result<AwsProfile, String> {
     let named = name.map(str::to_owned).or_else(|| environment("AWS_PROFILE"));
     let home = || PathBuf::from(environment("HOME").unwrap_or_default()).join(".aws");
-    let file = |variable: &str, usual: &str| environment(variable).map_or_else(|| home().join(usual), PathBuf::from);
+    let file =
+        |variable: &str, default_name: &str| environment(variable).map_or_else(|| home().join(default_name), PathBuf::from);
     let files = [file("AWS_SHARED_CREDENTIALS_FILE", "credentials"), file("AWS_CONFIG_FILE", "config")];
     let wanted = named.clone().unwrap_or_else(|| "default".to_owned());
-    let entries = read(&files, &wanted);
+    let entries = read_profile_entries(&files, &wanted);
     if let Some(name) = named.filter(|_| entries.is_empty()) {
         return Err(format!("AWS profile `{name}` not found in {} or {}", files[0].display(), files[1].display()));
     }
     let (region, endpoint) = (entries.get("region").cloned(), entries.get("endpoint_url").cloned());
     let has_credentials = entries.keys().any(|key| key.starts_with("aws_") || INDIRECT_CREDENTIALS.contains(&key.as_str()));
-    let first = has_credentials.then(|| keys(&wanted, &entries)).transpose();
-    let keys =
-        first.map(|first| first.map(|first| Keys { name: wanted, files, last: Mutex::new((Instant::now(), Arc::new(first))) }));
-    Ok(Profile { keys, region, endpoint })
+    let first = has_credentials.then(|| static_credentials(&wanted, &entries)).transpose();
+    let keys = first.map(|first| {
+        first.map(|first| ProfileCredentials { name: wanted, files, cached: Mutex::new((Instant::now(), Arc::new(first))) })
+    });
+    Ok(AwsProfile { keys, region, endpoint })
 }
 
 /// Returns the entries of a profile in both files. The first file takes precedence.
-fn read(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, String> {
+fn read_profile_entries(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for file in files {
         // A missing or unreadable file has no profiles.
         let text = std::fs::read_to_string(file).unwrap_or_default();
-        let mut within = false;
+        let mut in_profile = false;
         for line in text.lines() {
             if let Some(section) = line.trim().strip_prefix('[').and_then(|rest| rest.split(']').next()) {
-                within = section.trim().strip_prefix("profile ").unwrap_or(section).trim() == name;
-            } else if let Some((key, value)) = line.split_once('=').filter(|_| within && !line.starts_with(['#', ';', ' ', '\t']))
+                in_profile = section.trim().strip_prefix("profile ").unwrap_or(section).trim() == name;
+            } else if let Some((key, value)) =
+                line.split_once('=').filter(|_| in_profile && !line.starts_with(['#', ';', ' ', '\t']))
             {
                 found.entry(key.trim().to_ascii_lowercase()).or_insert_with(|| value.trim().to_owned());
             }
@@ -73,26 +76,28 @@ fn read(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, String> {
     found
 }
 
-fn keys(name: &str, entries: &BTreeMap<String, String>) -> Result<AwsCredential, String> {
+fn static_credentials(name: &str, entries: &BTreeMap<String, String>) -> Result<AwsCredential, String> {
     let entry = |key: &str| entries.get(key).cloned();
     match (entry("aws_access_key_id"), entry("aws_secret_access_key")) {
         (Some(key_id), Some(secret_key)) => Ok(AwsCredential { key_id, secret_key, token: entry("aws_session_token") }),
         _ => Err(format!(
-            "AWS profile `{name}` has no access keys; run `aws configure export-credentials --profile {name} --format env`, set the variables that it prints, and use `credentials: environment`"
+            "AWS profile `{name}` has no access keys; run `aws configure export-credentials --profile {name} --format \
+             env`, set the variables that it prints, and use `credentials: environment`"
         )),
     }
 }
 
 #[async_trait]
-impl CredentialProvider for Keys {
+impl CredentialProvider for ProfileCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.0.elapsed() > FRESH {
+        let mut last = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.0.elapsed() > REFRESH_INTERVAL {
             // If the keys were removed from the files, keep using the old ones until the store rejects them.
-            let now = keys(&self.name, &read(&self.files, &self.name)).map_or_else(|_| Arc::clone(&last.1), Arc::new);
-            *last = (Instant::now(), now);
+            let refreshed = static_credentials(&self.name, &read_profile_entries(&self.files, &self.name))
+                .map_or_else(|_| Arc::clone(&last.1), Arc::new);
+            *last = (Instant::now(), refreshed);
         }
         Ok(Arc::clone(&last.1))
     }
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn profiles_are_read_as_the_tools_write_them() {
+    async fn aws_profiles_are_parsed_and_refreshed() {
         let folder = tempfile::tempdir().unwrap();
         let aws = folder.path().join(".aws");
         std::fs::create_dir(&aws).unwrap();
@@ -115,27 +120,27 @@ mod tests {
                       endpoint_url = http://127.0.0.1:9000\n[profile sso]\nsso_session = x\n";
         std::fs::write(aws.join("config"), config).unwrap();
         let home = folder.path().to_str().unwrap().to_owned();
-        let of = |name: Option<&str>, chosen: Option<&str>| {
+        let load = |name: Option<&str>, chosen: Option<&str>| {
             let environment = |variable: &str| match variable {
                 "HOME" => Some(home.clone()),
                 "AWS_PROFILE" => chosen.map(str::to_owned),
                 _ => None,
             };
-            find(name, &environment)
+            load_profile(name, &environment)
         };
-        let default = of(None, None).unwrap();
+        let default = load(None, None).unwrap();
         let default_keys = default.keys.unwrap().unwrap();
         let keys = default_keys.get_credential().await.unwrap();
         assert_eq!((keys.key_id.as_str(), keys.secret_key.as_str(), keys.token.as_deref()), ("one", "a+b/c==", None));
         assert_eq!((default.region.as_deref(), default.endpoint), (Some("eu-west-1"), None));
-        let work = of(None, Some("work")).unwrap();
+        let work = load(None, Some("work")).unwrap();
         assert_eq!(work.keys.unwrap().unwrap().get_credential().await.unwrap().token.as_deref(), Some("t"));
         assert_eq!((work.region.as_deref(), work.endpoint.as_deref()), (Some("us-west-2"), Some("http://127.0.0.1:9000")));
-        assert!(of(Some("sso"), None).unwrap().keys.unwrap_err().contains("export-credentials --profile sso"));
-        assert!(of(Some("none"), None).unwrap_err().contains("profile `none` not found"));
+        assert!(load(Some("sso"), None).unwrap().keys.unwrap_err().contains("export-credentials --profile sso"));
+        assert!(load(Some("none"), None).unwrap_err().contains("profile `none` not found"));
         // A new login writes new keys.
         std::fs::write(aws.join("credentials"), credentials.replace("one", "new")).unwrap();
-        default_keys.last.lock().unwrap().0 -= FRESH * 2;
+        default_keys.cached.lock().unwrap().0 -= REFRESH_INTERVAL * 2;
         assert_eq!(default_keys.get_credential().await.unwrap().key_id, "new");
     }
 }

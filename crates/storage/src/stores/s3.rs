@@ -7,17 +7,17 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
-use super::kinds::{Access, Credentials, Environment, Kind, Opened, client, retry};
-use super::patience::Patient;
+use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::idle_timeout::IdleTimeoutConnector;
 use super::profile;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: Kind = Kind { scheme: "s3", also: &["s3a", "s3n"], is_web: false, open };
+pub(super) static KIND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
 
 /// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Settings {
+struct S3Settings {
     /// The URL of the service. The default is AWS.
     endpoint: Option<String>,
     /// The region. The default comes from the environment or the profile if credentials do, and is otherwise us-east-1.
@@ -26,7 +26,7 @@ struct Settings {
     secret_key: Option<String>,
     /// The session token for temporary keys.
     session_token: Option<String>,
-    credentials: Option<Credentials>,
+    credentials: Option<CredentialSource>,
     /// The name of a profile in the AWS configuration files.
     profile: Option<String>,
     /// Uses virtual-hosted URLs (`https://BUCKET.HOST/`) instead of path-style URLs (`https://HOST/BUCKET/`).
@@ -36,7 +36,7 @@ struct Settings {
 }
 
 /// The environment variables that configure role credentials.
-const OF_ROLES: [&str; 9] = [
+const ROLE_ENV_VARS: [&str; 9] = [
     "AWS_ROLE_ARN",
     "AWS_ROLE_SESSION_NAME",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -48,42 +48,44 @@ const OF_ROLES: [&str; 9] = [
     "AWS_IMDSV1_FALLBACK",
 ];
 
-fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
-    let store = builder(bucket, access.read()?, environment)?.build().map_err(|e| e.to_string())?;
+fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let store = configure_builder(bucket, access.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
     Ok(Arc::new(store))
 }
 
-fn builder(bucket: &str, settings: Settings, environment: Environment<'_>) -> Result<AmazonS3Builder, String> {
-    let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_retry(retry()).with_http_connector(Patient);
+fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<'_>) -> Result<AmazonS3Builder, String> {
+    let mut builder =
+        AmazonS3Builder::new().with_bucket_name(bucket).with_retry(retry_config()).with_http_connector(IdleTimeoutConnector);
     let (mut region, mut endpoint, mut allow_http) = (settings.region, settings.endpoint, settings.allow_http);
     builder = match (settings.access_key, settings.secret_key, settings.credentials, settings.profile) {
-        (Some(key), Some(secret), None, None) => keys(builder, key, secret, settings.session_token),
+        (Some(key), Some(secret), None, None) => with_static_keys(builder, key, secret, settings.session_token),
         (Some(_), None, ..) | (None, Some(_), ..) => return Err("`access_key` and `secret_key` must be set together".to_owned()),
         (Some(_), ..) => return Err("access keys, `credentials` and `profile` are mutually exclusive; set only one".to_owned()),
         (None, None, ..) if settings.session_token.is_some() => {
             return Err("`session_token` requires `access_key` and `secret_key`".to_owned());
         }
-        (None, None, Some(Credentials::Role), None) => {
-            region = region.or_else(|| region_of(environment));
+        (None, None, Some(CredentialSource::Role), None) => {
+            region = region.or_else(|| region_from_env(environment));
             use_role(builder, environment)
         }
-        (None, None, Some(Credentials::Role), Some(_)) => {
+        (None, None, Some(CredentialSource::Role), Some(_)) => {
             return Err("`profile` and `credentials: role` are mutually exclusive; set only one".to_owned());
         }
         (None, None, None, None) => use_no_credentials(builder),
-        (None, None, Some(Credentials::Environment), None) if environment("AWS_ACCESS_KEY_ID").is_some() => {
+        (None, None, Some(CredentialSource::Environment), None) if environment("AWS_ACCESS_KEY_ID").is_some() => {
             let key = environment("AWS_ACCESS_KEY_ID").unwrap_or_default();
-            let secret = environment("AWS_SECRET_ACCESS_KEY").ok_or("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not")?;
-            region = region.or_else(|| region_of(environment));
-            endpoint = endpoint.or_else(|| endpoint_of(environment));
-            allow_http |= is_on(environment("AWS_ALLOW_HTTP"));
-            keys(builder, key, secret, environment("AWS_SESSION_TOKEN"))
+            let secret =
+                environment("AWS_SECRET_ACCESS_KEY").ok_or("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not")?;
+            region = region.or_else(|| region_from_env(environment));
+            endpoint = endpoint.or_else(|| endpoint_from_env(environment));
+            allow_http |= is_truthy(environment("AWS_ALLOW_HTTP"));
+            with_static_keys(builder, key, secret, environment("AWS_SESSION_TOKEN"))
         }
         (None, None, _, name) => {
-            region = region.or_else(|| region_of(environment));
-            endpoint = endpoint.or_else(|| endpoint_of(environment));
-            allow_http |= is_on(environment("AWS_ALLOW_HTTP"));
-            let found = profile::find(name.as_deref(), environment)?;
+            region = region.or_else(|| region_from_env(environment));
+            endpoint = endpoint.or_else(|| endpoint_from_env(environment));
+            allow_http |= is_truthy(environment("AWS_ALLOW_HTTP"));
+            let found = profile::load_profile(name.as_deref(), environment)?;
             region = region.or(found.region);
             endpoint = endpoint.or(found.endpoint);
             match found.keys {
@@ -101,17 +103,18 @@ fn builder(bucket: &str, settings: Settings, environment: Environment<'_>) -> Re
                  the environment, or `allow_http: true` in SHEAF_STORES"
             ));
         }
-        builder = builder.with_endpoint(if settings.virtual_hosted { hosted(&endpoint, bucket) } else { endpoint });
+        builder =
+            builder.with_endpoint(if settings.virtual_hosted { virtual_hosted_endpoint(&endpoint, bucket) } else { endpoint });
     }
     Ok(builder
         .with_region(region.unwrap_or_else(|| "us-east-1".to_owned()))
         .with_virtual_hosted_style_request(settings.virtual_hosted)
-        .with_client_options(add_ca_bundle(client(allow_http), environment)?))
+        .with_client_options(add_ca_bundle(client_options(allow_http), environment)?))
 }
 
 /// Returns true if the variables describe a web identity or a container's role, as EKS and ECS set them. Without one of
 /// these combinations, object_store would query the instance metadata service, which needs `credentials: role`.
-fn has_role_variables(environment: Environment<'_>) -> bool {
+fn has_role_variables(environment: EnvLookup<'_>) -> bool {
     let combinations: [&[&str]; 3] = [
         &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
         &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
@@ -120,8 +123,8 @@ fn has_role_variables(environment: Environment<'_>) -> bool {
     combinations.iter().any(|names| names.iter().all(|name| environment(name).is_some()))
 }
 
-fn use_role(mut builder: AmazonS3Builder, environment: Environment<'_>) -> AmazonS3Builder {
-    for name in OF_ROLES {
+fn use_role(mut builder: AmazonS3Builder, environment: EnvLookup<'_>) -> AmazonS3Builder {
+    for name in ROLE_ENV_VARS {
         if let (Some(value), Ok(key)) = (environment(name), name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>()) {
             builder = builder.with_config(key, value);
         }
@@ -136,7 +139,7 @@ fn use_no_credentials(builder: AmazonS3Builder) -> AmazonS3Builder {
 }
 
 /// Adds the certificates in `AWS_CA_BUNDLE` to the trusted ones.
-fn add_ca_bundle(options: ClientOptions, environment: Environment<'_>) -> Result<ClientOptions, String> {
+fn add_ca_bundle(options: ClientOptions, environment: EnvLookup<'_>) -> Result<ClientOptions, String> {
     let Some(path) = environment("AWS_CA_BUNDLE") else { return Ok(options) };
     let pem = std::fs::read(&path).map_err(|e| format!("cannot read AWS_CA_BUNDLE {path}: {e}"))?;
     let certificates = Certificate::from_pem_bundle(&pem).map_err(|e| format!("cannot read AWS_CA_BUNDLE {path}: {e}"))?;
@@ -146,7 +149,7 @@ fn add_ca_bundle(options: ClientOptions, environment: Environment<'_>) -> Result
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
-fn keys(builder: AmazonS3Builder, key: String, secret: String, token: Option<String>) -> AmazonS3Builder {
+fn with_static_keys(builder: AmazonS3Builder, key: String, secret: String, token: Option<String>) -> AmazonS3Builder {
     let builder = builder.with_access_key_id(key).with_secret_access_key(secret);
     match token {
         Some(token) => builder.with_token(token),
@@ -154,20 +157,20 @@ fn keys(builder: AmazonS3Builder, key: String, secret: String, token: Option<Str
     }
 }
 
-fn region_of(environment: Environment<'_>) -> Option<String> {
+fn region_from_env(environment: EnvLookup<'_>) -> Option<String> {
     environment("AWS_REGION").or_else(|| environment("AWS_DEFAULT_REGION"))
 }
 
-fn endpoint_of(environment: Environment<'_>) -> Option<String> {
+fn endpoint_from_env(environment: EnvLookup<'_>) -> Option<String> {
     environment("AWS_ENDPOINT_URL_S3").or_else(|| environment("AWS_ENDPOINT_URL"))
 }
 
-fn is_on(value: Option<String>) -> bool {
+fn is_truthy(value: Option<String>) -> bool {
     value.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes"))
 }
 
 /// Prepends the bucket to the endpoint's host, unless it is already there.
-fn hosted(endpoint: &str, bucket: &str) -> String {
+fn virtual_hosted_endpoint(endpoint: &str, bucket: &str) -> String {
     match endpoint.split_once("://") {
         Some((scheme, host)) if !host.starts_with(&format!("{bucket}.")) => format!("{scheme}://{bucket}.{host}"),
         _ => endpoint.to_owned(),
@@ -182,9 +185,9 @@ mod tests {
     use super::*;
 
     /// Returns the client configuration that results from the given settings and environment variables.
-    fn told(settings: serde_json::Value, variables: &[(&str, &str)]) -> Result<[Option<String>; 6], String> {
+    fn resolved_config(settings: serde_json::Value, variables: &[(&str, &str)]) -> Result<[Option<String>; 6], String> {
         let environment = |name: &str| variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).to_owned());
-        let builder = builder("b", serde_json::from_value(settings).unwrap(), &environment)?;
+        let builder = configure_builder("b", serde_json::from_value(settings).unwrap(), &environment)?;
         let keys = [
             AmazonS3ConfigKey::AccessKeyId,
             AmazonS3ConfigKey::Token,
@@ -196,45 +199,59 @@ mod tests {
         Ok(keys.map(|key| builder.get_config_value(&key)))
     }
 
-    fn some(values: [&str; 6]) -> Result<[Option<String>; 6], String> {
+    fn expected_config(values: [&str; 6]) -> Result<[Option<String>; 6], String> {
         Ok(values.map(|value| (!value.is_empty()).then(|| value.to_owned())))
     }
 
     #[test]
-    fn credentials_come_from_where_the_settings_say() {
+    fn settings_select_the_credential_source() {
         // Ignore the AWS profiles of the user who runs the tests.
         let nowhere = [("AWS_SHARED_CREDENTIALS_FILE", "/nowhere"), ("AWS_CONFIG_FILE", "/nowhere")];
         let shell =
             [("AWS_ACCESS_KEY_ID", "env"), ("AWS_SECRET_ACCESS_KEY", "s"), ("AWS_SESSION_TOKEN", "t"), ("AWS_REGION", "r")];
         let given = json!({"access_key": "k", "secret_key": "s", "session_token": "t", "endpoint": "https://h"});
-        assert_eq!(told(given, &shell), some(["k", "t", "us-east-1", "https://h", "false", ""]));
-        assert_eq!(told(json!({}), &shell), some(["", "", "us-east-1", "", "true", ""]), "the environment is ignored by default");
-        assert_eq!(told(json!({"credentials": "environment"}), &shell), some(["env", "t", "r", "", "false", ""]));
-        assert_eq!(told(json!({"credentials": "environment"}), &nowhere), some(["", "", "us-east-1", "", "true", ""]));
+        assert_eq!(resolved_config(given, &shell), expected_config(["k", "t", "us-east-1", "https://h", "false", ""]));
+        assert_eq!(
+            resolved_config(json!({}), &shell),
+            expected_config(["", "", "us-east-1", "", "true", ""]),
+            "the environment is ignored by default"
+        );
+        assert_eq!(
+            resolved_config(json!({"credentials": "environment"}), &shell),
+            expected_config(["env", "t", "r", "", "false", ""])
+        );
+        assert_eq!(
+            resolved_config(json!({"credentials": "environment"}), &nowhere),
+            expected_config(["", "", "us-east-1", "", "true", ""])
+        );
         let pod = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
-        assert_eq!(told(json!({"credentials": "role"}), &pod), some(["", "", "us-east-1", "", "false", "/token"]));
+        assert_eq!(
+            resolved_config(json!({"credentials": "role"}), &pod),
+            expected_config(["", "", "us-east-1", "", "false", "/token"])
+        );
         // A web identity is used without `credentials: role`, but only if both of its variables are set.
-        let from_environment = |variables| told(json!({"credentials": "environment"}), &[&nowhere[..], variables].concat());
-        assert_eq!(from_environment(&pod[..2]), some(["", "", "us-east-1", "", "false", "/token"]));
-        assert_eq!(from_environment(&pod[..1]), some(["", "", "us-east-1", "", "true", ""]));
+        let from_environment =
+            |variables| resolved_config(json!({"credentials": "environment"}), &[&nowhere[..], variables].concat());
+        assert_eq!(from_environment(&pod[..2]), expected_config(["", "", "us-east-1", "", "false", "/token"]));
+        assert_eq!(from_environment(&pod[..1]), expected_config(["", "", "us-east-1", "", "true", ""]));
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn conflicting_settings_are_rejected() {
         for (settings, expected) in [
             (json!({"access_key": "k"}), "must be set together"),
             (json!({"access_key": "k", "secret_key": "s", "credentials": "role"}), "mutually exclusive"),
             (json!({"session_token": "t"}), "requires `access_key`"),
             (json!({"profile": "p", "credentials": "role"}), "mutually exclusive"),
         ] {
-            let refused = told(settings, &[]).unwrap_err();
-            assert!(refused.contains(expected), "{refused}");
+            let error = resolved_config(settings, &[]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_bucket_may_stand_in_the_host() {
-        assert_eq!(hosted("https://s3.example.org", "b"), "https://b.s3.example.org");
-        assert_eq!(hosted("https://b.s3.example.org", "b"), "https://b.s3.example.org");
+    fn virtual_hosted_endpoint_includes_the_bucket() {
+        assert_eq!(virtual_hosted_endpoint("https://s3.example.org", "b"), "https://b.s3.example.org");
+        assert_eq!(virtual_hosted_endpoint("https://b.s3.example.org", "b"), "https://b.s3.example.org");
     }
 }

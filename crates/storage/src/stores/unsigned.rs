@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use object_store::ClientOptions;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpResponseBody, HttpService};
 
-use super::patience::Patient;
+use super::idle_timeout::IdleTimeoutConnector;
 
 /// Connects to a store without credentials.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(super) struct UnsignedConnector {
 
 impl HttpConnector for UnsignedConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(UnsignedClient { client: Patient.connect(options)?, remedy: self.remedy }))
+        Ok(HttpClient::new(UnsignedClient { client: IdleTimeoutConnector.connect(options)?, remedy: self.remedy }))
     }
 }
 

@@ -16,31 +16,31 @@ use object_store::{
 };
 use serde::Deserialize;
 
-use super::kinds::{Access, Environment, Kind, Opened, client, retry};
-use super::patience::{SILENCE, Waiting};
+use super::backends::{EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
+use super::idle_timeout::{IDLE_TIMEOUT, IdleTimeoutClient};
 
-pub(super) static HTTPS: Kind = Kind { scheme: "https", also: &[], is_web: true, open: encrypted };
-pub(super) static HTTP: Kind = Kind { scheme: "http", also: &[], is_web: true, open: plain };
+pub(super) static HTTPS: StoreBackend = StoreBackend { scheme: "https", scheme_aliases: &[], is_web: true, open: open_https };
+pub(super) static HTTP: StoreBackend = StoreBackend { scheme: "http", scheme_aliases: &[], is_web: true, open: open_http };
 
 /// The connection settings of a web server.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Settings {
+struct WebSettings {
     /// Sent as `Authorization: Bearer TOKEN`.
     token: Option<String>,
 }
 
-fn encrypted(server: &str, access: &Access, _: Environment<'_>) -> Opened {
+fn open_https(server: &str, access: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
     open("https", server, access)
 }
 
-fn plain(server: &str, access: &Access, _: Environment<'_>) -> Opened {
+fn open_http(server: &str, access: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
     open("http", server, access)
 }
 
-fn open(scheme: &str, server: &str, access: &Access) -> Opened {
-    let settings: Settings = access.read()?;
-    let mut options = client(scheme == "http");
+fn open(scheme: &str, server: &str, access: &StoreSettings) -> OpenStoreResult {
+    let settings: WebSettings = access.parse_as()?;
+    let mut options = client_options(scheme == "http");
     if let Some(token) = settings.token {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|e| format!("token: {e}"))?;
         value.set_sensitive(true);
@@ -48,65 +48,66 @@ fn open(scheme: &str, server: &str, access: &Access) -> Opened {
     }
     let store = HttpBuilder::new()
         .with_url(format!("{scheme}://{server}/"))
-        .with_retry(retry())
+        .with_retry(retry_config())
         .with_client_options(options)
-        .with_http_connector(Staying)
+        .with_http_connector(SameOriginConnector)
         .build();
-    Ok(Arc::new(Published(store.map_err(|e| e.to_string())?)))
+    Ok(Arc::new(WebStore(store.map_err(|e| e.to_string())?)))
 }
 
 /// An HTTP connector whose clients follow only same-origin redirects, because the allow list covers only the configured
 /// server.
 #[derive(Debug)]
-struct Staying;
+struct SameOriginConnector;
 
-impl HttpConnector for Staying {
+impl HttpConnector for SameOriginConnector {
     fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
         let failed = |source: reqwest::Error| Error::Generic { store: "web", source: Box::new(source) };
-        let stays = |attempt: reqwest::redirect::Attempt<'_>| {
+        let same_origin_only = |attempt: reqwest::redirect::Attempt<'_>| {
             let same = attempt.previous().last().is_some_and(|from| from.origin() == attempt.url().origin());
-            if same && attempt.previous().len() <= MOST_REDIRECTS { attempt.follow() } else { attempt.stop() }
+            if same && attempt.previous().len() <= MAX_REDIRECTS { attempt.follow() } else { attempt.stop() }
         };
         let client = reqwest::Client::builder()
             .default_headers(options.get_default_headers().cloned().unwrap_or_default())
-            .connect_timeout(SILENCE)
+            .connect_timeout(IDLE_TIMEOUT)
             .no_gzip()
             .no_brotli()
             .no_zstd()
             .no_deflate()
-            .redirect(reqwest::redirect::Policy::custom(stays))
+            .redirect(reqwest::redirect::Policy::custom(same_origin_only))
             .build()
             .map_err(failed)?;
-        let client = HttpClient::new(Told(HttpClient::new(client)));
-        Ok(HttpClient::new(Waiting { client, silence: SILENCE }))
+        let client = HttpClient::new(RedirectReporter(HttpClient::new(client)));
+        Ok(HttpClient::new(IdleTimeoutClient { client, idle_timeout: IDLE_TIMEOUT }))
     }
 }
 
-const MOST_REDIRECTS: usize = 10;
+const MAX_REDIRECTS: usize = 10;
 
 /// An HTTP client that turns a redirect that was not followed into an error with its target.
 #[derive(Debug)]
-struct Told(HttpClient);
+struct RedirectReporter(HttpClient);
 
 #[async_trait]
-impl HttpService for Told {
+impl HttpService for RedirectReporter {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
-        let answer = self.0.execute(request).await?;
-        let elsewhere = answer.headers().get(reqwest::header::LOCATION).filter(|_| answer.status().is_redirection());
-        match elsewhere {
-            None => Ok(answer),
-            Some(place) => {
-                Err(HttpError::new(HttpErrorKind::Unknown, Elsewhere(String::from_utf8_lossy(place.as_bytes()).into_owned())))
-            }
+        let response = self.0.execute(request).await?;
+        let redirect = response.headers().get(reqwest::header::LOCATION).filter(|_| response.status().is_redirection());
+        match redirect {
+            None => Ok(response),
+            Some(target) => Err(HttpError::new(
+                HttpErrorKind::Unknown,
+                RedirectError(String::from_utf8_lossy(target.as_bytes()).into_owned()),
+            )),
         }
     }
 }
 
 /// The error for a redirect that was not followed, with its target URL.
 #[derive(Debug)]
-struct Elsewhere(String);
+struct RedirectError(String);
 
-impl fmt::Display for Elsewhere {
+impl fmt::Display for RedirectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The query string is omitted because it often contains a credential.
         let address = self.0.split('?').next().unwrap_or_default();
@@ -114,19 +115,19 @@ impl fmt::Display for Elsewhere {
     }
 }
 
-impl std::error::Error for Elsewhere {}
+impl std::error::Error for RedirectError {}
 
 /// An object store that only reads files from a web server.
 #[derive(Debug)]
-struct Published(HttpStore);
+struct WebStore(HttpStore);
 
-impl fmt::Display for Published {
+impl fmt::Display for WebStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "web server")
     }
 }
 
-fn refused<T>(reason: &str) -> Result<T> {
+fn not_supported<T>(reason: &str) -> Result<T> {
     Err(Error::NotSupported { source: reason.into() })
 }
 
@@ -134,13 +135,13 @@ const READ_ONLY: &str = "HTTP and HTTPS locations are read-only";
 const NO_FOLDERS: &str = "directories on a web server cannot be listed; give the URL of a file";
 
 #[async_trait]
-impl ObjectStore for Published {
+impl ObjectStore for WebStore {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let part = options.range.is_some();
+        let is_range_request = options.range.is_some();
         match self.0.get_opts(location, options).await {
             // object_store has no public error variant for this, so the message is matched.
-            Err(error) if part && error.to_string().contains("non-partial response") => {
-                refused("this web server does not support range requests; download the file and use the local copy")
+            Err(error) if is_range_request && error.to_string().contains("non-partial response") => {
+                not_supported("this web server does not support range requests; download the file and use the local copy")
             }
             result => result,
         }
@@ -151,26 +152,26 @@ impl ObjectStore for Published {
     }
 
     fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream::once(async { refused(NO_FOLDERS) }).boxed()
+        stream::once(async { not_supported(NO_FOLDERS) }).boxed()
     }
 
     async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
-        refused(NO_FOLDERS)
+        not_supported(NO_FOLDERS)
     }
 
     async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {
-        refused(READ_ONLY)
+        not_supported(READ_ONLY)
     }
 
     async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
-        refused(READ_ONLY)
+        not_supported(READ_ONLY)
     }
 
     fn delete_stream(&self, _: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        stream::once(async { refused(READ_ONLY) }).boxed()
+        stream::once(async { not_supported(READ_ONLY) }).boxed()
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
-        refused(READ_ONLY)
+        not_supported(READ_ONLY)
     }
 }

@@ -1,11 +1,11 @@
 //! Generates `GROUP BY` in all its forms, and aggregates with `DISTINCT`, `FILTER` and `ORDER BY`.
 
-use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
-use super::piece::{Dialect, Piece, Sort};
-use super::{Atom, Maker, Scope};
+use super::fragment::{FragmentKind, SqlFragment, TargetDialect};
+use super::sql_types::GeneratedType::{self, Bool, Date, Decimal, Float, Int, Text, Time};
+use super::{QueryGenerator, Scope, ScopeTerm};
 
 /// Aggregates as (result type, template, argument types). All are exact and independent of the row order.
-pub(super) const AGGREGATES: &[(Kind, &str, &[Kind])] = &[
+pub(super) const AGGREGATES: &[(GeneratedType, &str, &[GeneratedType])] = &[
     (Int, "count(*)", &[]),
     (Int, "count({})", &[Int]),
     (Int, "count({})", &[Text]),
@@ -29,7 +29,7 @@ pub(super) const AGGREGATES: &[(Kind, &str, &[Kind])] = &[
 ];
 
 /// Aggregates that are not used as window functions.
-const GROUPED: &[(Kind, &str, &[Kind])] = &[
+const GROUP_ONLY_AGGREGATES: &[(GeneratedType, &str, &[GeneratedType])] = &[
     (Int, "count(DISTINCT {})", &[Int]),
     (Int, "count(DISTINCT {})", &[Text]),
     (Int, "sum(DISTINCT {})", &[Int]),
@@ -46,72 +46,77 @@ const GROUPINGS: &[(u64, (&str, bool, usize))] = &[
     (1, (" GROUP BY GROUPING SETS (())", true, 0)),
 ];
 
-impl Maker {
+impl QueryGenerator {
     /// Generates `GROUP BY` and `HAVING` clauses. Also returns the scope after grouping: the keys and one aggregate for
     /// each type in `wanted`.
-    pub(super) fn group(&mut self, scope: &Scope, wanted: &[Kind]) -> (Piece, Scope) {
-        let (template, several, least) = self.choose(GROUPINGS);
-        let count = if least == 0 || self.rng.chance(250) { 0 } else { 1 + self.rng.below(2) };
-        let mut keys: Vec<Atom> = (0..count).map(|_| self.key(scope)).collect();
-        keys.dedup_by(|a, b| a.piece == b.piece);
-        let clause = match (keys.len(), least) {
-            (0, 0) => Piece::text(Sort::Clause, template),
-            (0, _) => Piece::nothing(),
-            _ => Piece::form(Sort::Clause, template, [Piece::list(", ", keys.iter().map(|key| key.piece.clone()).collect())]),
+    pub(super) fn group_by_clause(&mut self, scope: &Scope, wanted: &[GeneratedType]) -> (SqlFragment, Scope) {
+        let (template, uses_grouping_sets, min_keys) = self.choose_weighted(GROUPINGS);
+        let count = if min_keys == 0 || self.rng.chance(250) { 0 } else { 1 + self.rng.below(2) };
+        let mut keys: Vec<ScopeTerm> = (0..count).map(|_| self.grouping_key(scope)).collect();
+        keys.dedup_by(|a, b| a.fragment == b.fragment);
+        let clause = match (keys.len(), min_keys) {
+            (0, 0) => SqlFragment::text(FragmentKind::Clause, template),
+            (0, _) => SqlFragment::empty(),
+            _ => SqlFragment::template(
+                FragmentKind::Clause,
+                template,
+                [SqlFragment::list(", ", keys.iter().map(|key| key.fragment.clone()).collect())],
+            ),
         };
-        let mut order: Vec<String> = keys.iter().map(|key| key.piece.print(Dialect::DataFusion)).collect();
-        if several {
+        let mut order: Vec<String> = keys.iter().map(|key| key.fragment.to_sql(TargetDialect::DataFusion)).collect();
+        if uses_grouping_sets {
             // `grouping()` distinguishes a null key from a key that is not part of the grouping set.
             order.extend(order.clone().iter().map(|key| format!("grouping({key})")));
         }
-        let fresh = keys.len();
-        let aggregates: Vec<Atom> = wanted.iter().map(|kind| self.aggregate(scope, *kind)).collect();
+        let key_count = keys.len();
+        let aggregates: Vec<ScopeTerm> = wanted.iter().map(|kind| self.aggregate(scope, *kind)).collect();
         let atoms = keys.into_iter().chain(aggregates).collect();
-        let rows = if count == 0 { 2 } else { scope.rows.min(400) };
-        let grouped = Scope { atoms, fresh, order, rows, ..Scope::default() };
+        let rows = if count == 0 { 2 } else { scope.max_rows.min(400) };
+        let grouped = Scope { terms: atoms, preferred_from: key_count, unique_key: order, max_rows: rows, ..Scope::default() };
         let having = if self.rng.chance(200) {
-            Piece::form(Sort::Clause, " HAVING {}", [self.condition(&grouped, 1)]).spare()
+            SqlFragment::template(FragmentKind::Clause, " HAVING {}", [self.predicate(&grouped, 1)]).optional()
         } else {
-            Piece::nothing()
+            SqlFragment::empty()
         };
-        (Piece::form(Sort::Clause, "{}{}", [clause, having]), grouped)
+        (SqlFragment::template(FragmentKind::Clause, "{}{}", [clause, having]), grouped)
     }
 
     /// Generates a grouping key. It is a single text fragment that the minimizer leaves intact, because the select list
     /// must repeat it exactly.
-    fn key(&mut self, scope: &Scope) -> Atom {
-        let kind = self.kind_of(scope);
-        let atoms: Vec<&Atom> = scope.of(kind).collect();
-        let column = self.rng.pick(&atoms).map_or_else(|| "1".to_owned(), |atom| atom.piece.print(Dialect::DataFusion));
+    fn grouping_key(&mut self, scope: &Scope) -> ScopeTerm {
+        let kind = self.random_type_in(scope);
+        let atoms: Vec<&ScopeTerm> = scope.terms_of_type(kind).collect();
+        let column = self.rng.pick(&atoms).map_or_else(|| "1".to_owned(), |atom| atom.fragment.to_sql(TargetDialect::DataFusion));
         let text = match kind {
             Int if self.rng.chance(300) => format!("({column} % 3)"),
             Text if self.rng.chance(200) => format!("upper({column})"),
             _ => column,
         };
-        Atom { piece: Piece::text(Sort::Value(kind), text), kind, alone: false }
+        ScopeTerm { fragment: SqlFragment::text(FragmentKind::Value(kind), text), kind, is_unqualified: false }
     }
 
     /// Generates an aggregate with the given result type.
-    pub(super) fn aggregate(&mut self, scope: &Scope, kind: Kind) -> Atom {
-        let all: Vec<_> = AGGREGATES.iter().chain(GROUPED).filter(|(gives, ..)| *gives == kind).collect();
-        let (_, template, takes) = all[self.rng.below(all.len() as u64) as usize];
-        let texts: Vec<&Atom> = scope.of(Text).collect();
+    pub(super) fn aggregate(&mut self, scope: &Scope, kind: GeneratedType) -> ScopeTerm {
+        let all: Vec<_> =
+            AGGREGATES.iter().chain(GROUP_ONLY_AGGREGATES).filter(|(result_type, ..)| *result_type == kind).collect();
+        let (_, template, arguments) = all[self.rng.below(all.len() as u64) as usize];
+        let texts: Vec<&ScopeTerm> = scope.terms_of_type(Text).collect();
         let call = if let (Text, true, Some(text)) = (kind, self.rng.chance(300), self.rng.pick(&texts)) {
-            let text = text.piece.print(Dialect::DataFusion);
-            Piece::text(Sort::Clause, format!("string_agg({text}, ',' ORDER BY {text})"))
+            let text = text.fragment.to_sql(TargetDialect::DataFusion);
+            SqlFragment::text(FragmentKind::Clause, format!("string_agg({text}, ',' ORDER BY {text})"))
         } else {
-            let takes: Vec<Piece> = takes.iter().map(|kind| self.value(scope, *kind, 1)).collect();
-            Piece::form(Sort::Clause, template, takes)
+            let arguments: Vec<SqlFragment> = arguments.iter().map(|kind| self.expression(scope, *kind, 1)).collect();
+            SqlFragment::template(FragmentKind::Clause, template, arguments)
         };
-        let piece = Piece::form(Sort::Value(kind), "{}{}", [call, self.filter(scope)]);
-        Atom { piece, kind, alone: false }
+        let piece = SqlFragment::template(FragmentKind::Value(kind), "{}{}", [call, self.filter_clause(scope)]);
+        ScopeTerm { fragment: piece, kind, is_unqualified: false }
     }
 
     /// Sometimes generates a `FILTER` clause.
-    pub(super) fn filter(&mut self, scope: &Scope) -> Piece {
+    pub(super) fn filter_clause(&mut self, scope: &Scope) -> SqlFragment {
         if !self.rng.chance(200) {
-            return Piece::nothing();
+            return SqlFragment::empty();
         }
-        Piece::form(Sort::Clause, " FILTER (WHERE {})", [self.condition(scope, 1)]).spare()
+        SqlFragment::template(FragmentKind::Clause, " FILTER (WHERE {})", [self.predicate(scope, 1)]).optional()
     }
 }

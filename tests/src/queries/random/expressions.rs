@@ -1,12 +1,12 @@
 //! Generates scalar expressions from typed templates. Add a line to a table to cover another expression.
 
-use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
-use super::piece::{Piece, Sort};
-use super::{Atom, Maker, Scope};
+use super::fragment::{FragmentKind, SqlFragment};
+use super::sql_types::GeneratedType::{self, Bool, Date, Decimal, Float, Int, Text, Time};
+use super::{QueryGenerator, Scope, ScopeTerm};
 
 /// Expressions as (result type, template, argument types). Integers stay small and floats are multiples of 0.25, so
 /// that every engine computes them exactly.
-const FORMS: &[(Kind, &str, &[Kind])] = &[
+const EXPRESSION_TEMPLATES: &[(GeneratedType, &str, &[GeneratedType])] = &[
     (Int, "({} + {})", &[Int, Int]),
     (Int, "({} - {})", &[Int, Int]),
     (Int, "({} * {})", &[Int, Int]),
@@ -43,7 +43,8 @@ const FORMS: &[(Kind, &str, &[Kind])] = &[
 ];
 
 /// Functions whose result has the type of their arguments, as (template, number of arguments).
-const SAME: &[(&str, usize)] = &[("coalesce({}, {})", 2), ("nullif({}, {})", 2), ("greatest({}, {})", 2), ("least({}, {})", 2)];
+const POLYMORPHIC_TEMPLATES: &[(&str, usize)] =
+    &[("coalesce({}, {})", 2), ("nullif({}, {})", 2), ("greatest({}, {})", 2), ("least({}, {})", 2)];
 
 /// Weighted comparisons of two values of the same type.
 const COMPARISONS: &[(u64, &str)] = &[
@@ -58,7 +59,7 @@ const COMPARISONS: &[(u64, &str)] = &[
 ];
 
 /// Weighted predicates over values of the same type, as (template, number of operands).
-const TESTS: &[(u64, (&str, usize))] = &[
+const PREDICATE_TEMPLATES: &[(u64, (&str, usize))] = &[
     (1, ("({} IS NULL)", 1)),
     (4, ("({} IS NOT NULL)", 1)),
     (1, ("({} BETWEEN {} AND {})", 3)),
@@ -66,80 +67,81 @@ const TESTS: &[(u64, (&str, usize))] = &[
     (2, ("({} NOT IN ({}, {}))", 3)),
 ];
 
-impl Maker {
+impl QueryGenerator {
     /// Generates an expression of the given type, nested at most `depth` levels deep.
-    pub(super) fn value(&mut self, scope: &Scope, kind: Kind, depth: u32) -> Piece {
+    pub(super) fn expression(&mut self, scope: &Scope, kind: GeneratedType, depth: u32) -> SqlFragment {
         if depth == 0 || self.rng.chance(500) {
             return self.leaf(scope, kind);
         }
         if kind == Bool && self.rng.chance(700) {
-            return self.condition(scope, depth - 1);
+            return self.predicate(scope, depth - 1);
         }
         if self.rng.chance(250) {
-            return self.same(scope, kind, depth - 1);
+            return self.polymorphic_expression(scope, kind, depth - 1);
         }
-        let forms: Vec<_> = FORMS.iter().filter(|(gives, ..)| *gives == kind).collect();
-        let (_, template, takes) = forms[self.rng.below(forms.len() as u64) as usize];
-        let parts: Vec<Piece> = takes.iter().map(|kind| self.value(scope, *kind, depth - 1)).collect();
-        Piece::form(Sort::Value(kind), template, parts)
+        let templates: Vec<_> = EXPRESSION_TEMPLATES.iter().filter(|(result_type, ..)| *result_type == kind).collect();
+        let (_, template, argument_types) = templates[self.rng.below(templates.len() as u64) as usize];
+        let parts: Vec<SqlFragment> = argument_types.iter().map(|kind| self.expression(scope, *kind, depth - 1)).collect();
+        SqlFragment::template(FragmentKind::Value(kind), template, parts)
     }
 
     /// Returns a term of the scope or, occasionally, a constant.
-    pub(super) fn leaf(&mut self, scope: &Scope, kind: Kind) -> Piece {
-        if self.rng.chance(80) { kind.constant(&mut self.rng) } else { self.read(scope, kind) }
+    pub(super) fn leaf(&mut self, scope: &Scope, kind: GeneratedType) -> SqlFragment {
+        if self.rng.chance(80) { kind.constant(&mut self.rng) } else { self.pick_term(scope, kind) }
     }
 
     /// Returns a term of the given type, usually a preferred one. Returns a constant if the scope has no such term.
-    pub(super) fn read(&mut self, scope: &Scope, kind: Kind) -> Piece {
-        let atoms: Vec<&Atom> = scope.of(kind).collect();
-        let fresh: Vec<&Atom> = scope.atoms[scope.fresh..].iter().filter(|atom| atom.kind == kind).collect();
-        let from = if fresh.is_empty() || self.rng.chance(200) { atoms } else { fresh };
-        self.rng.pick(&from).map_or_else(|| kind.constant(&mut self.rng), |atom| atom.piece.clone())
+    pub(super) fn pick_term(&mut self, scope: &Scope, kind: GeneratedType) -> SqlFragment {
+        let terms: Vec<&ScopeTerm> = scope.terms_of_type(kind).collect();
+        let preferred: Vec<&ScopeTerm> = scope.terms[scope.preferred_from..].iter().filter(|atom| atom.kind == kind).collect();
+        let candidates = if preferred.is_empty() || self.rng.chance(200) { terms } else { preferred };
+        self.rng.pick(&candidates).map_or_else(|| kind.constant(&mut self.rng), |atom| atom.fragment.clone())
     }
 
-    fn same(&mut self, scope: &Scope, kind: Kind, depth: u32) -> Piece {
+    fn polymorphic_expression(&mut self, scope: &Scope, kind: GeneratedType, depth: u32) -> SqlFragment {
         if self.rng.chance(400) {
-            let case = [Bool, kind, kind].map(|kind| self.value(scope, kind, depth));
-            return Piece::form(Sort::Value(kind), "CASE WHEN {} THEN {} ELSE {} END", case);
+            let case = [Bool, kind, kind].map(|kind| self.expression(scope, kind, depth));
+            return SqlFragment::template(FragmentKind::Value(kind), "CASE WHEN {} THEN {} ELSE {} END", case);
         }
-        let (template, count) = SAME[self.rng.below(SAME.len() as u64) as usize];
-        let parts: Vec<Piece> = (0..count).map(|_| self.value(scope, kind, depth)).collect();
-        Piece::form(Sort::Value(kind), template, parts)
+        let (template, count) = POLYMORPHIC_TEMPLATES[self.rng.below(POLYMORPHIC_TEMPLATES.len() as u64) as usize];
+        let parts: Vec<SqlFragment> = (0..count).map(|_| self.expression(scope, kind, depth)).collect();
+        SqlFragment::template(FragmentKind::Value(kind), template, parts)
     }
 
     /// Generates a predicate over a term of the scope.
-    pub(super) fn condition(&mut self, scope: &Scope, depth: u32) -> Piece {
-        let kind = self.kind_of(scope);
+    pub(super) fn predicate(&mut self, scope: &Scope, depth: u32) -> SqlFragment {
+        let kind = self.random_type_in(scope);
         if self.rng.chance(650) {
-            let template = self.choose(COMPARISONS);
-            let read = self.read(scope, kind);
-            let mut other = if self.rng.chance(400) { kind.constant(&mut self.rng) } else { self.value(scope, kind, depth) };
-            if other == read {
+            let template = self.choose_weighted(COMPARISONS);
+            let term = self.pick_term(scope, kind);
+            let mut other = if self.rng.chance(400) { kind.constant(&mut self.rng) } else { self.expression(scope, kind, depth) };
+            if other == term {
                 other = kind.constant(&mut self.rng);
             }
-            return Piece::form(Sort::Value(Bool), template, [read, other]);
+            return SqlFragment::template(FragmentKind::Value(Bool), template, [term, other]);
         }
-        let (template, count) = self.choose(TESTS);
-        let first = self.read(scope, kind);
-        let others: Vec<Piece> = (1..count).map(|_| kind.constant(&mut self.rng)).collect();
-        Piece::form(Sort::Value(Bool), template, std::iter::once(first).chain(others))
+        let (template, count) = self.choose_weighted(PREDICATE_TEMPLATES);
+        let first = self.pick_term(scope, kind);
+        let others: Vec<SqlFragment> = (1..count).map(|_| kind.constant(&mut self.rng)).collect();
+        SqlFragment::template(FragmentKind::Value(Bool), template, std::iter::once(first).chain(others))
     }
 
     /// Generates a comparison between a term of `left` and a term of `right`.
-    pub(super) fn comparison(&mut self, here: &Scope, there: &Scope, templates: &'static [&'static str]) -> Piece {
-        let shared: Vec<Kind> = there.atoms.iter().map(|atom| atom.kind).filter(|kind| here.of(*kind).next().is_some()).collect();
+    pub(super) fn comparison(&mut self, left: &Scope, right: &Scope, templates: &'static [&'static str]) -> SqlFragment {
+        let shared: Vec<GeneratedType> =
+            right.terms.iter().map(|atom| atom.kind).filter(|kind| left.terms_of_type(*kind).next().is_some()).collect();
         let kind = self.rng.pick(&shared).unwrap_or(Int);
         let template = self.rng.pick(templates).unwrap_or(templates[0]);
-        Piece::form(Sort::Value(Bool), template, [self.read(here, kind), self.read(there, kind)])
+        SqlFragment::template(FragmentKind::Value(Bool), template, [self.pick_term(left, kind), self.pick_term(right, kind)])
     }
 
     /// Returns the type of a random term of the scope.
-    pub(super) fn kind_of(&mut self, scope: &Scope) -> Kind {
-        let at = self.rng.below(scope.atoms.len() as u64) as usize;
-        scope.atoms.get(at).map_or(Int, |atom| atom.kind)
+    pub(super) fn random_type_in(&mut self, scope: &Scope) -> GeneratedType {
+        let at = self.rng.below(scope.terms.len() as u64) as usize;
+        scope.terms.get(at).map_or(Int, |atom| atom.kind)
     }
 }
 
 /// Comparisons that cannot serve as equi-join conditions.
-pub(super) const RANGES: &[&str] =
+pub(super) const NON_EQUI_COMPARISONS: &[&str] =
     &["({} < {})", "({} <= {})", "({} > {})", "({} >= {})", "({} <> {})", "({} IS DISTINCT FROM {})"];

@@ -9,13 +9,13 @@
 
 mod aggregates;
 mod expressions;
+mod fragment;
 mod joins;
-mod kinds;
 mod patterns;
-mod piece;
 mod rows;
 mod selects;
-mod sets;
+mod set_operations;
+mod sql_types;
 mod subqueries;
 mod subquery_patterns;
 mod tables;
@@ -23,132 +23,133 @@ mod windows;
 
 use std::path::Path;
 
-pub use kinds::Kind;
-pub use piece::{Dialect, Piece, Sort};
-use tables::Table;
+pub use fragment::{FragmentKind, SqlFragment, TargetDialect};
+pub use sql_types::GeneratedType;
+use tables::RandomTable;
 
-use crate::simulation::rng::Rng;
+use crate::simulation::rng::SeededRng;
 
 /// The number of consecutive statements that share the same tables.
-pub const GROUP: u64 = 50;
+pub const STATEMENTS_PER_GROUP: u64 = 50;
 
 /// Statements from this number on follow the templates in `patterns.rs`. Earlier ones combine clauses freely.
 pub const FIRST_PATTERN: u64 = 1_000_000;
 
 /// Returns the seed of the tables that a statement reads.
-pub fn group(seed: u64, number: u64) -> u64 {
-    Rng::new(seed, &format!("group {}", number / GROUP)).next()
+pub fn table_seed(seed: u64, number: u64) -> u64 {
+    SeededRng::new(seed, &format!("group {}", number / STATEMENTS_PER_GROUP)).next()
 }
 
 /// Writes the tables that a statement reads, each into its own subdirectory.
 pub fn write_tables(folder: &Path, seed: u64, number: u64) {
-    rows::write(folder, group(seed, number));
+    rows::write(folder, table_seed(seed, number));
 }
 
 /// Generates statement `number` of a seed.
-pub fn statement(seed: u64, number: u64) -> Piece {
-    let tables = tables::of(group(seed, number));
-    let rng = Rng::new(seed, &format!("statement {number}"));
-    let mut maker = Maker { rng, tables, names: 0, lists: 0, queries: 3, common: Vec::new() };
+pub fn generate_statement(seed: u64, number: u64) -> SqlFragment {
+    let tables = tables::generate_tables(table_seed(seed, number));
+    let rng = SeededRng::new(seed, &format!("statement {number}"));
+    let mut generator =
+        QueryGenerator { rng, tables, alias_count: 0, select_list_count: 0, subquery_budget: 3, ctes: Vec::new() };
     if number >= FIRST_PATTERN {
-        return maker.pattern();
+        return generator.pattern();
     }
     // Use a separate random stream, so that this choice does not change the other statements.
-    if Rng::new(seed, &format!("star {number}")).chance(15) { maker.star() } else { maker.statement() }
+    if SeededRng::new(seed, &format!("star {number}")).chance(15) { generator.wildcard_query() } else { generator.statement() }
 }
 
 /// The state for generating one statement.
-struct Maker {
-    rng: Rng,
-    tables: Vec<Table>,
+struct QueryGenerator {
+    rng: SeededRng,
+    tables: Vec<RandomTable>,
     /// The number of aliases generated so far.
-    names: u32,
+    alias_count: u32,
     /// The number of select lists generated so far.
-    lists: u64,
+    select_list_count: u64,
     /// The number of nested queries that may still be added.
-    queries: u32,
+    subquery_budget: u32,
     /// The common table expressions (CTEs) of the `WITH` clause.
-    common: Vec<Common>,
+    ctes: Vec<CommonTableExpression>,
 }
 
 /// A common table expression, with its column types and an upper bound on its row count.
 #[derive(Debug, Clone)]
-struct Common {
+struct CommonTableExpression {
     name: String,
-    kinds: Vec<Kind>,
+    kinds: Vec<GeneratedType>,
     rows: u64,
 }
 
 /// The columns, aggregates and window functions that an expression may refer to.
 #[derive(Debug, Clone, Default)]
 struct Scope {
-    atoms: Vec<Atom>,
+    terms: Vec<ScopeTerm>,
     /// The index of the first preferred term. Expressions mostly use the terms from here on, such as aggregates and
     /// window functions.
-    fresh: usize,
+    preferred_from: usize,
     /// Expressions that together order all rows, except for rows that are equal in every column.
-    order: Vec<String>,
+    unique_key: Vec<String>,
     /// Whether the input may have duplicate rows. If so, only one window function is used, because the pairing of the
     /// values of two would be nondeterministic.
-    twins: bool,
+    may_have_duplicates: bool,
     /// An upper bound on the number of rows.
-    rows: u64,
+    max_rows: u64,
     /// The column names that are unambiguous without a table qualifier.
-    alone: Vec<&'static str>,
+    unqualified_names: Vec<&'static str>,
     /// Whether the scope includes a base table rather than only subqueries. All base tables share the column names `k`
     /// and `g`.
-    tables: bool,
+    has_base_table: bool,
 }
 
 /// A leaf of an expression: a column, an aggregate or a window function.
 #[derive(Debug, Clone)]
-struct Atom {
-    piece: Piece,
-    kind: Kind,
+struct ScopeTerm {
+    fragment: SqlFragment,
+    kind: GeneratedType,
     /// Whether this is an unqualified column name, which would refer to a different column inside a subquery.
-    alone: bool,
+    is_unqualified: bool,
 }
 
 impl Scope {
-    fn of(&self, kind: Kind) -> impl Iterator<Item = &Atom> {
-        self.atoms.iter().filter(move |atom| atom.kind == kind)
+    fn terms_of_type(&self, kind: GeneratedType) -> impl Iterator<Item = &ScopeTerm> {
+        self.terms.iter().filter(move |atom| atom.kind == kind)
     }
 }
 
-impl Maker {
+impl QueryGenerator {
     /// Returns a new unique alias. Its first letter is random, so that aliases sort in any order.
-    fn name(&mut self) -> String {
-        self.names += 1;
+    fn new_alias(&mut self) -> String {
+        self.alias_count += 1;
         let letter = char::from(b'a' + self.rng.below(26) as u8);
-        format!("{letter}{}", self.names)
+        format!("{letter}{}", self.alias_count)
     }
 
     /// Decides whether to add a nested query, with probability `per_mille / 1000` while the budget lasts.
-    fn nests(&mut self, per_mille: u64) -> bool {
-        let nests = self.queries > 0 && self.rng.chance(per_mille);
-        self.queries -= u32::from(nests);
+    fn should_nest(&mut self, per_mille: u64) -> bool {
+        let nests = self.subquery_budget > 0 && self.rng.chance(per_mille);
+        self.subquery_budget -= u32::from(nests);
         nests
     }
 
     /// Picks one of the choices, with a probability proportional to its weight.
-    fn choose<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
-        let mut at = self.rng.below(choices.iter().map(|(weight, _)| weight).sum());
+    fn choose_weighted<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
+        let mut remaining = self.rng.below(choices.iter().map(|(weight, _)| weight).sum());
         for (weight, choice) in choices {
-            if at < *weight {
+            if remaining < *weight {
                 return *choice;
             }
-            at -= weight;
+            remaining -= weight;
         }
         choices[0].1
     }
 
-    fn kind(&mut self) -> Kind {
-        use Kind::{Bool, Date, Decimal, Float, Int, Text, Time};
-        self.choose(&[(8, Int), (2, Decimal), (2, Float), (4, Text), (2, Date), (2, Time), (2, Bool)])
+    fn random_type(&mut self) -> GeneratedType {
+        use GeneratedType::{Bool, Date, Decimal, Float, Int, Text, Time};
+        self.choose_weighted(&[(8, Int), (2, Decimal), (2, Float), (4, Text), (2, Date), (2, Time), (2, Bool)])
     }
 
-    fn kinds(&mut self, most: u64) -> Vec<Kind> {
-        (0..1 + self.rng.below(most)).map(|_| self.kind()).collect()
+    fn random_types(&mut self, max_count: u64) -> Vec<GeneratedType> {
+        (0..1 + self.rng.below(max_count)).map(|_| self.random_type()).collect()
     }
 }
 
@@ -160,15 +161,16 @@ mod tests {
 
     #[test]
     fn a_statement_is_a_function_of_seed_and_number() {
-        let texts = |seed| -> Vec<String> { (0..300).map(|n| statement(seed, n).print(Dialect::DataFusion)).collect() };
+        let texts =
+            |seed| -> Vec<String> { (0..300).map(|n| generate_statement(seed, n).to_sql(TargetDialect::DataFusion)).collect() };
         assert_eq!(texts(1), texts(1));
         let different: BTreeSet<String> = texts(1).into_iter().chain(texts(2)).collect();
         assert!(different.len() > 590, "{}", different.len());
     }
 
     #[test]
-    fn every_kind_of_clause_comes_soon() {
-        let all: Vec<String> = (0..400).map(|number| statement(1, number).print(Dialect::DataFusion)).collect();
+    fn first_400_statements_cover_every_clause() {
+        let all: Vec<String> = (0..400).map(|number| generate_statement(1, number).to_sql(TargetDialect::DataFusion)).collect();
         let clauses = "IGNORE NULLS|FILTER (WHERE|USING (|NATURAL |FULL JOIN|LEFT SEMI JOIN|LEFT ANTI JOIN|NOT EXISTS|> ANY (|NOT IN (SELECT|\
                        UNION ALL|INTERSECT|EXCEPT|OFFSET|GROUPING SETS|ROLLUP|CUBE|QUALIFY|WINDOW|ROWS BETWEEN|DISTINCT|HAVING|WITH|INTERVAL";
         let missing: Vec<&str> = clauses.split('|').filter(|clause| !all.iter().any(|text| text.contains(clause))).collect();

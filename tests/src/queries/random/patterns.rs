@@ -3,24 +3,28 @@
 //! Each pattern is a fixed template with random tables, expressions and clauses. The patterns with subqueries are in
 //! `subquery_patterns`.
 
-use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
-use super::piece::{Piece, Sort};
-use super::{Atom, Maker, Scope};
+use super::fragment::{FragmentKind, SqlFragment};
+use super::sql_types::GeneratedType::{self, Bool, Date, Decimal, Float, Int, Text, Time};
+use super::{QueryGenerator, Scope, ScopeTerm};
 
 /// Builds a fragment from a template in which each `$` is replaced by one of `pieces`.
-pub(super) fn fill(sort: Sort, template: &str, pieces: impl IntoIterator<Item = Piece>) -> Piece {
-    Piece::form(sort, &template.replace('$', "{}"), pieces)
+pub(super) fn fill(sort: FragmentKind, template: &str, pieces: impl IntoIterator<Item = SqlFragment>) -> SqlFragment {
+    SqlFragment::template(sort, &template.replace('$', "{}"), pieces)
 }
 
 /// Returns a scope with the given column references.
-pub(super) fn scope_of(columns: impl IntoIterator<Item = (String, Kind)>) -> Scope {
-    let atom = |(column, kind): (String, Kind)| Atom { piece: Piece::text(Sort::Value(kind), column), kind, alone: false };
-    Scope { atoms: columns.into_iter().map(atom).collect(), ..Scope::default() }
+pub(super) fn scope_of(columns: impl IntoIterator<Item = (String, GeneratedType)>) -> Scope {
+    let atom = |(column, kind): (String, GeneratedType)| ScopeTerm {
+        fragment: SqlFragment::text(FragmentKind::Value(kind), column),
+        kind,
+        is_unqualified: false,
+    };
+    Scope { terms: columns.into_iter().map(atom).collect(), ..Scope::default() }
 }
 
-impl Maker {
+impl QueryGenerator {
     /// Returns a statement of a random pattern.
-    pub(super) fn pattern(&mut self) -> Piece {
+    pub(super) fn pattern(&mut self) -> SqlFragment {
         match self.rng.below(20) {
             0..=2 => self.subquery_over_same_table(),
             3..=5 => self.correlated_aggregate(),
@@ -48,7 +52,7 @@ impl Maker {
 
     /// Generates a query over rows in which a formerly unique key is repeated, by `unnest` or by a join and a finer
     /// `GROUP BY`.
-    fn repeated_keys(&mut self) -> Piece {
+    fn repeated_keys(&mut self) -> SqlFragment {
         let ((t, scope), (u, _)) = (self.table_with_prefix(""), self.table_with_prefix(""));
         let rows = match self.rng.below(7) {
             0 => format!(
@@ -64,26 +68,31 @@ impl Maker {
                 "SELECT DISTINCT a.k, n_{u} AS v FROM (SELECT DISTINCT $ AS k FROM {t}) AS a LEFT JOIN {u} ON a.k = {u}.k"
             ),
             _ => format!(
-                "SELECT DISTINCT ON (id) k, id AS v FROM (SELECT id_{t} AS id, max($) AS k FROM {t} GROUP BY id_{t}) AS a ORDER BY id"
+                "SELECT DISTINCT ON (id) k, id AS v FROM (SELECT id_{t} AS id, max($) AS k FROM {t} GROUP BY id_{t}) AS a \
+                 ORDER BY id"
             ),
         };
         // The bounds of generate_series must stay small.
-        let value = fill(Sort::Value(Int), "($ % 4)", [self.read(&scope, Int)]);
+        let value = fill(FragmentKind::Value(Int), "($ % 4)", [self.pick_term(&scope, Int)]);
         let reader = match self.rng.below(8) {
             0 => format!("SELECT id_{u} AS c0 FROM {u} JOIN grid ON grid.k = {u}.k"),
             1 => format!("SELECT count(*) AS c0 FROM {u} LEFT JOIN grid ON grid.k = {u}.k"),
             2 => "SELECT DISTINCT k AS c0 FROM grid".to_owned(),
             3 => "SELECT count(*) AS c0 FROM grid GROUP BY k, v".to_owned(),
             4 => "SELECT k AS c0, count(*) AS c1, sum(v) AS c2 FROM grid GROUP BY k".to_owned(),
-            5 => format!("SELECT k AS c0, v AS c1 FROM grid ORDER BY k, v{} LIMIT {}", self.direction(), 1 + self.rng.below(7)),
+            5 => format!(
+                "SELECT k AS c0, v AS c1 FROM grid ORDER BY k, v{} LIMIT {}",
+                self.sort_direction(),
+                1 + self.rng.below(7)
+            ),
             6 => "SELECT k AS c0, v AS c1, sum(v) OVER (ORDER BY k) AS c2 FROM grid".to_owned(),
             _ => "SELECT k AS c0, v AS c1, row_number() OVER (ORDER BY k, v DESC) AS c2 FROM grid".to_owned(),
         };
-        fill(Sort::Query, &format!("WITH grid AS ({rows}) {reader}"), [value])
+        fill(FragmentKind::Query, &format!("WITH grid AS ({rows}) {reader}"), [value])
     }
 
     /// Generates an aggregate over a `RANGE` frame of dates or timestamps.
-    fn range_frame(&mut self) -> Piece {
+    fn range_frame(&mut self) -> SqlFragment {
         let (t, scope) = self.table_with_prefix("");
         let kind = if self.rng.chance(650) { Date } else { Time };
         let offsets: &[&str] = match kind {
@@ -108,22 +117,22 @@ impl Maker {
             false => format!("SELECT id_{t} AS c0, {function} OVER ({window}) AS c1 FROM {t} WHERE $ IS NOT NULL"),
         };
         // Engines disagree on the frame of a null key that has an offset on one side only.
-        let key = self.read(&scope, kind);
-        fill(Sort::Query, &template, [self.read(&scope, Int), key.clone(), key])
+        let key = self.pick_term(&scope, kind);
+        fill(FragmentKind::Query, &template, [self.pick_term(&scope, Int), key.clone(), key])
     }
 
     /// Combines `IS [NOT] DISTINCT FROM` with AND, OR and NOT, without parentheses.
-    fn null_safe_comparisons(&mut self) -> Piece {
+    fn null_safe_comparisons(&mut self) -> SqlFragment {
         let ((t, left), (u, right)) = (self.table_with_prefix("a."), self.table_with_prefix("b."));
         let is_join = self.rng.chance(400);
         let (mut condition, mut operands) = (String::new(), Vec::new());
         for term in 0..2 + self.rng.below(3) {
-            let kind = self.choose(&[(4, Bool), (2, Int), (1, Text), (1, Date)]);
+            let kind = self.choose_weighted(&[(4, Bool), (2, Int), (1, Text), (1, Date)]);
             let connective = if term == 0 { "" } else { self.one_of(&[" AND ", " AND ", " OR ", " AND NOT "]) };
             condition += connective;
             condition += self.one_of(&["$ IS DISTINCT FROM $", "$ IS NOT DISTINCT FROM $", "$ IS NOT DISTINCT FROM $", "$ <= $"]);
-            operands.push(self.read(&left, kind));
-            operands.push(if is_join { self.read(&right, kind) } else { self.value(&left, kind, 1) });
+            operands.push(self.pick_term(&left, kind));
+            operands.push(if is_join { self.pick_term(&right, kind) } else { self.expression(&left, kind, 1) });
         }
         let template = match (is_join, self.rng.chance(500)) {
             (true, _) => format!(
@@ -133,14 +142,14 @@ impl Maker {
             (false, true) => format!("SELECT a.id_{t} AS c0 FROM {t} AS a WHERE {condition}"),
             (false, false) => format!("SELECT a.id_{t} AS c0, {condition} AS c1 FROM {t} AS a"),
         };
-        fill(Sort::Query, &template, operands)
+        fill(FragmentKind::Query, &template, operands)
     }
 
     /// Reads fields of structs that another operator has materialized, and that may be null.
-    fn struct_fields(&mut self) -> Piece {
+    fn struct_fields(&mut self) -> SqlFragment {
         let (t, scope) = self.table_with_prefix("");
-        let kind = self.choose(&[(3, Int), (1, Text), (1, Decimal), (1, Date)]);
-        let values = [self.condition(&scope, 0), self.read(&scope, Int), self.read(&scope, kind)];
+        let kind = self.choose_weighted(&[(3, Int), (1, Text), (1, Decimal), (1, Date)]);
+        let values = [self.predicate(&scope, 0), self.pick_term(&scope, Int), self.pick_term(&scope, kind)];
         let rows = format!("SELECT id_{t} AS id, $ AS keep, {{'x': $, 'part': {{'y': $ }} }} AS s FROM {t}");
         let source = self.one_of(&[
             "SELECT DISTINCT id, keep, s FROM made",
@@ -158,11 +167,11 @@ impl Maker {
             4 => "SELECT a.id AS c0, b.id AS c1 FROM source AS a JOIN source AS b ON a.s['x'] * 2 = b.s['x']".to_owned(),
             _ => "SELECT id AS c0, count(*) OVER (ORDER BY {'i': id % 5, 'j': id % 2}) AS c1 FROM source".to_owned(),
         };
-        fill(Sort::Query, &format!("WITH made AS ({rows}), source AS ({source}) {reader}"), values)
+        fill(FragmentKind::Query, &format!("WITH made AS ({rows}), source AS ({source}) {reader}"), values)
     }
 
     /// Returns a query whose plan or expression is more than a hundred protobuf levels deep.
-    fn wide_or_deep(&mut self) -> Piece {
+    fn wide_or_deep(&mut self) -> SqlFragment {
         let (t, scope) = self.table_with_prefix("");
         let size = 16 + self.rng.below(14);
         let each = |part: &dyn Fn(u64) -> String| (1..=size).map(part).collect::<String>();
@@ -185,7 +194,11 @@ impl Maker {
                 format!("SELECT DISTINCT {open}v{close} AS c0 FROM base")
             }
         };
-        let kind = self.choose(&[(1, Int), (1, Float)]);
-        fill(Sort::Query, &format!("WITH base AS (SELECT id_{t} AS id, $ AS v FROM {t}) {template}"), [self.read(&scope, kind)])
+        let kind = self.choose_weighted(&[(1, Int), (1, Float)]);
+        fill(
+            FragmentKind::Query,
+            &format!("WITH base AS (SELECT id_{t} AS id, $ AS v FROM {t}) {template}"),
+            [self.pick_term(&scope, kind)],
+        )
     }
 }

@@ -9,26 +9,26 @@ use arrow::array::{
     StringArray, TimestampMicrosecondArray,
 };
 
-use super::kinds::{Kind, WORDS};
-use super::tables::{self, Table};
+use super::sql_types::{GeneratedType, WORDS};
+use super::tables::{self, RandomTable};
 use crate::queries::tables::write_file;
-use crate::simulation::rng::Rng;
+use crate::simulation::rng::SeededRng;
 
 /// 2024-02-01 in days since 1970.
 const FIRST_DAY: i32 = 19_754;
-const HOUR: i64 = 3_600_000_000;
+const HOUR_US: i64 = 3_600_000_000;
 
 /// Writes the tables of one group of statements, each into its own subdirectory.
 pub(super) fn write(folder: &Path, seed: u64) {
-    tables::of(seed).iter().for_each(|table| table.write(folder, seed));
+    tables::generate_tables(seed).iter().for_each(|table| table.write(folder, seed));
 }
 
-impl Table {
+impl RandomTable {
     /// Writes the table's Parquet files.
     fn write(&self, folder: &Path, seed: u64) {
         let folder = folder.join(self.name);
         std::fs::create_dir_all(&folder).unwrap();
-        let mut rng = Rng::new(seed, self.name);
+        let mut rng = SeededRng::new(seed, self.name);
         let mut first = 0;
         for (file, rows) in self.files.iter().enumerate() {
             let batch = self.batch(&mut rng, first, *rows);
@@ -39,11 +39,11 @@ impl Table {
         }
     }
 
-    fn batch(&self, rng: &mut Rng, first: i64, rows: usize) -> RecordBatch {
+    fn batch(&self, rng: &mut SeededRng, first: i64, rows: usize) -> RecordBatch {
         let columns = self.columns().into_iter().map(|(name, kind)| {
             let array: ArrayRef = match (name.starts_with("id_"), kind) {
                 (true, _) => Arc::new(Int64Array::from_iter_values(first..first + rows as i64)),
-                (false, kind) => values(rng, kind, rows),
+                (false, kind) => random_array(rng, kind, rows),
             };
             (name, array, true)
         });
@@ -51,26 +51,28 @@ impl Table {
     }
 }
 
-fn values(rng: &mut Rng, kind: Kind, rows: usize) -> ArrayRef {
+fn random_array(rng: &mut SeededRng, kind: GeneratedType, rows: usize) -> ArrayRef {
     match kind {
-        Kind::Int => Arc::new(some(rng, rows, |rng| rng.below(12) as i64 - 2).collect::<Int64Array>()),
-        Kind::Decimal => {
-            let numbers = some(rng, rows, |rng| 125 * (rng.below(60) as i128 - 20)).collect::<Decimal128Array>();
+        GeneratedType::Int => Arc::new(nullable_values(rng, rows, |rng| rng.below(12) as i64 - 2).collect::<Int64Array>()),
+        GeneratedType::Decimal => {
+            let numbers = nullable_values(rng, rows, |rng| 125 * (rng.below(60) as i128 - 20)).collect::<Decimal128Array>();
             Arc::new(numbers.with_precision_and_scale(12, 3).unwrap())
         }
-        Kind::Float => Arc::new(some(rng, rows, |rng| rng.below(40) as f64 / 4.0).collect::<Float64Array>()),
-        Kind::Text => Arc::new(some(rng, rows, |rng| WORDS[rng.below(6) as usize]).collect::<StringArray>()),
-        Kind::Date => Arc::new(some(rng, rows, |rng| FIRST_DAY + rng.below(45) as i32).collect::<Date32Array>()),
-        Kind::Time => {
-            let time = |rng: &mut Rng| i64::from(FIRST_DAY) * 24 * HOUR + rng.below(120) as i64 * HOUR;
-            Arc::new(some(rng, rows, time).collect::<TimestampMicrosecondArray>())
+        GeneratedType::Float => Arc::new(nullable_values(rng, rows, |rng| rng.below(40) as f64 / 4.0).collect::<Float64Array>()),
+        GeneratedType::Text => Arc::new(nullable_values(rng, rows, |rng| WORDS[rng.below(6) as usize]).collect::<StringArray>()),
+        GeneratedType::Date => {
+            Arc::new(nullable_values(rng, rows, |rng| FIRST_DAY + rng.below(45) as i32).collect::<Date32Array>())
         }
-        Kind::Bool => Arc::new(some(rng, rows, |rng| rng.chance(500)).collect::<BooleanArray>()),
+        GeneratedType::Time => {
+            let time = |rng: &mut SeededRng| i64::from(FIRST_DAY) * 24 * HOUR_US + rng.below(120) as i64 * HOUR_US;
+            Arc::new(nullable_values(rng, rows, time).collect::<TimestampMicrosecondArray>())
+        }
+        GeneratedType::Bool => Arc::new(nullable_values(rng, rows, |rng| rng.chance(500)).collect::<BooleanArray>()),
     }
 }
 
 /// Generates values, of which about 15% are null.
-fn some<T>(rng: &mut Rng, rows: usize, value: impl Fn(&mut Rng) -> T) -> impl Iterator<Item = Option<T>> {
+fn nullable_values<T>(rng: &mut SeededRng, rows: usize, value: impl Fn(&mut SeededRng) -> T) -> impl Iterator<Item = Option<T>> {
     (0..rows).map(move |_| {
         let value = value(rng);
         (!rng.chance(150)).then_some(value)

@@ -2,19 +2,20 @@
 //! treat peer rows alike may get an ordering with ties.
 
 use super::aggregates::AGGREGATES;
-use super::kinds::Kind::{self, Float, Int};
-use super::piece::{Piece, Sort};
-use super::{Atom, Maker, Scope};
+use super::fragment::{FragmentKind, SqlFragment};
+use super::sql_types::GeneratedType::{self, Float, Int};
+use super::{QueryGenerator, Scope, ScopeTerm};
 
 /// Functions that depend on the exact position of a row.
-const PLACES: &[(Kind, &str)] = &[(Int, "row_number()"), (Int, "ntile(3)")];
+const POSITION_FUNCTIONS: &[(GeneratedType, &str)] = &[(Int, "row_number()"), (Int, "ntile(3)")];
 
 /// Ranking functions, which give tied rows the same value.
-const RANKS: &[(Kind, &str)] = &[(Int, "rank()"), (Int, "dense_rank()"), (Float, "percent_rank()"), (Float, "cume_dist()")];
+const RANKING_FUNCTIONS: &[(GeneratedType, &str)] =
+    &[(Int, "rank()"), (Int, "dense_rank()"), (Float, "percent_rank()"), (Float, "cume_dist()")];
 
 /// Functions that return a value from another row, as (template, whether the frame affects it). The second placeholder
 /// is for `IGNORE NULLS`.
-const NEIGHBOURS: &[(&str, bool)] = &[
+const VALUE_FUNCTIONS: &[(&str, bool)] = &[
     ("lag({}{})", false),
     ("lead({}{})", false),
     ("lag({}, 2{})", false),
@@ -23,7 +24,7 @@ const NEIGHBOURS: &[(&str, bool)] = &[
     ("nth_value({}, 2{})", true),
 ];
 
-const ROWS: &[&str] = &[
+const ROWS_FRAMES: &[&str] = &[
     "",
     " ROWS BETWEEN 2 PRECEDING AND CURRENT ROW",
     " ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW",
@@ -33,7 +34,7 @@ const ROWS: &[&str] = &[
     " ROWS BETWEEN 3 PRECEDING AND 1 PRECEDING",
 ];
 
-const PEERS: &[&str] = &[
+const PEER_FRAMES: &[&str] = &[
     "",
     " RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW",
     " RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING",
@@ -43,7 +44,7 @@ const PEERS: &[&str] = &[
 
 /// The ordering of the rows in a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum WindowOrdering {
     /// No two rows tie.
     Total,
     /// Rows may tie.
@@ -53,116 +54,132 @@ enum Order {
 
 /// A window that is defined in a `WINDOW` clause.
 #[derive(Debug, Clone)]
-pub(super) struct Named {
+pub(super) struct NamedWindow {
     name: String,
     ordered: bool,
 }
 
-impl Maker {
+impl QueryGenerator {
     /// Generates a window function for each type in `wanted`, and the `WINDOW` clause that they refer to, if any.
-    pub(super) fn windows(&mut self, scope: &Scope, wanted: &[Kind]) -> (Vec<Atom>, Piece) {
-        let mut clause = Piece::nothing();
+    pub(super) fn window_functions(&mut self, scope: &Scope, wanted: &[GeneratedType]) -> (Vec<ScopeTerm>, SqlFragment) {
+        let mut clause = SqlFragment::empty();
         let mut named = None;
         if self.rng.chance(180) {
-            let (name, ordered) = (self.name(), self.rng.chance(500));
-            let order = if ordered { Order::Total } else { Order::None };
-            let window = self.window(scope, order, None);
-            clause = Piece::form(Sort::Clause, " WINDOW {} AS ({})", [Piece::text(Sort::Clause, name.clone()), window]).spare();
-            named = Some(Named { name, ordered });
+            let (name, ordered) = (self.new_alias(), self.rng.chance(500));
+            let order = if ordered { WindowOrdering::Total } else { WindowOrdering::None };
+            let window = self.window_specification(scope, order, None);
+            clause = SqlFragment::template(
+                FragmentKind::Clause,
+                " WINDOW {} AS ({})",
+                [SqlFragment::text(FragmentKind::Clause, name.clone()), window],
+            )
+            .optional();
+            named = Some(NamedWindow { name, ordered });
         }
-        let most = if scope.twins { 1 } else { wanted.len() };
-        (wanted.iter().take(most).map(|kind| self.window_function(scope, *kind, named.as_ref())).collect(), clause)
+        let max_functions = if scope.may_have_duplicates { 1 } else { wanted.len() };
+        (wanted.iter().take(max_functions).map(|kind| self.window_function(scope, *kind, named.as_ref())).collect(), clause)
     }
 
-    fn window_function(&mut self, scope: &Scope, kind: Kind, named: Option<&Named>) -> Atom {
-        let of = |functions: &[(Kind, &'static str)]| -> Vec<&'static str> {
-            functions.iter().filter(|(gives, _)| *gives == kind).map(|(_, text)| *text).collect()
+    fn window_function(&mut self, scope: &Scope, kind: GeneratedType, named: Option<&NamedWindow>) -> ScopeTerm {
+        let with_result_type = |functions: &[(GeneratedType, &'static str)]| -> Vec<&'static str> {
+            functions.iter().filter(|(result_type, _)| *result_type == kind).map(|(_, text)| *text).collect()
         };
-        let (places, ranks) = (of(PLACES), of(RANKS));
+        let (position_functions, ranks) = (with_result_type(POSITION_FUNCTIONS), with_result_type(RANKING_FUNCTIONS));
         let choice = self.rng.below(10);
-        let (call, order, frames): (Piece, Order, &[&'static str]) = match choice {
-            0 | 1 if !places.is_empty() => (self.plain(&places), Order::Total, &[""]),
-            2 | 3 if !ranks.is_empty() => (self.plain(&ranks), Order::Ties, &[""]),
+        let (call, order, frames): (SqlFragment, WindowOrdering, &[&'static str]) = match choice {
+            0 | 1 if !position_functions.is_empty() => (self.pick_function(&position_functions), WindowOrdering::Total, &[""]),
+            2 | 3 if !ranks.is_empty() => (self.pick_function(&ranks), WindowOrdering::Ties, &[""]),
             4..=6 => {
-                let (call, framed) = self.neighbour(scope, kind);
-                (call, Order::Total, if framed { ROWS } else { &[""] })
+                let (call, framed) = self.value_function(scope, kind);
+                (call, WindowOrdering::Total, if framed { ROWS_FRAMES } else { &[""] })
             }
             _ => {
-                let call = self.aggregate_of_window(scope, kind);
+                let call = self.window_aggregate(scope, kind);
                 match self.rng.below(3) {
-                    0 => (call, Order::None, &[""]),
-                    1 => (call, Order::Ties, PEERS),
-                    _ => (call, Order::Total, ROWS),
+                    0 => (call, WindowOrdering::None, &[""]),
+                    1 => (call, WindowOrdering::Ties, PEER_FRAMES),
+                    _ => (call, WindowOrdering::Total, ROWS_FRAMES),
                 }
             }
         };
-        let over = self.window(scope, order, named);
-        let frame = Piece::text(Sort::Clause, self.rng.pick(frames).unwrap_or_default()).spare();
+        let over = self.window_specification(scope, order, named);
+        let frame = SqlFragment::text(FragmentKind::Clause, self.rng.pick(frames).unwrap_or_default()).optional();
         // DataFusion returns positions as unsigned integers, which would be coerced to decimals when combined with
         // signed ones.
-        let counts = kind == Int && (choice < 2 && !places.is_empty() || (2..4).contains(&choice) && !ranks.is_empty());
-        let template = if counts { "CAST({} OVER ({}{}) AS BIGINT)" } else { "{} OVER ({}{})" };
-        let piece = Piece::form(Sort::Value(kind), template, [call, over, frame]);
-        Atom { piece, kind, alone: false }
+        let needs_cast =
+            kind == Int && (choice < 2 && !position_functions.is_empty() || (2..4).contains(&choice) && !ranks.is_empty());
+        let template = if needs_cast { "CAST({} OVER ({}{}) AS BIGINT)" } else { "{} OVER ({}{})" };
+        let piece = SqlFragment::template(FragmentKind::Value(kind), template, [call, over, frame]);
+        ScopeTerm { fragment: piece, kind, is_unqualified: false }
     }
 
-    fn plain(&mut self, functions: &[&'static str]) -> Piece {
-        Piece::text(Sort::Clause, self.rng.pick(functions).unwrap_or("row_number()"))
+    fn pick_function(&mut self, functions: &[&'static str]) -> SqlFragment {
+        SqlFragment::text(FragmentKind::Clause, self.rng.pick(functions).unwrap_or("row_number()"))
     }
 
-    fn neighbour(&mut self, scope: &Scope, kind: Kind) -> (Piece, bool) {
-        let (template, framed) = NEIGHBOURS[self.rng.below(NEIGHBOURS.len() as u64) as usize];
+    fn value_function(&mut self, scope: &Scope, kind: GeneratedType) -> (SqlFragment, bool) {
+        let (template, framed) = VALUE_FUNCTIONS[self.rng.below(VALUE_FUNCTIONS.len() as u64) as usize];
         let ignore = if self.rng.chance(300) { " IGNORE NULLS" } else { "" };
-        let ignore = Piece::text(Sort::Clause, ignore).spare();
-        (Piece::form(Sort::Clause, template, [self.value(scope, kind, 1), ignore]), framed)
+        let ignore = SqlFragment::text(FragmentKind::Clause, ignore).optional();
+        (SqlFragment::template(FragmentKind::Clause, template, [self.expression(scope, kind, 1), ignore]), framed)
     }
 
-    fn aggregate_of_window(&mut self, scope: &Scope, kind: Kind) -> Piece {
-        let all: Vec<_> = AGGREGATES.iter().filter(|(gives, ..)| *gives == kind).collect();
-        let (_, template, takes) = all[self.rng.below(all.len() as u64) as usize];
-        let takes: Vec<Piece> = takes.iter().map(|kind| self.value(scope, *kind, 1)).collect();
-        Piece::form(Sort::Clause, "{}{}", [Piece::form(Sort::Clause, template, takes), self.filter(scope)])
+    fn window_aggregate(&mut self, scope: &Scope, kind: GeneratedType) -> SqlFragment {
+        let all: Vec<_> = AGGREGATES.iter().filter(|(result_type, ..)| *result_type == kind).collect();
+        let (_, template, arguments) = all[self.rng.below(all.len() as u64) as usize];
+        let arguments: Vec<SqlFragment> = arguments.iter().map(|kind| self.expression(scope, *kind, 1)).collect();
+        SqlFragment::template(
+            FragmentKind::Clause,
+            "{}{}",
+            [SqlFragment::template(FragmentKind::Clause, template, arguments), self.filter_clause(scope)],
+        )
     }
 
     /// Generates the window specification inside `OVER (...)`, without the frame.
-    fn window(&mut self, scope: &Scope, order: Order, named: Option<&Named>) -> Piece {
-        let named = named.filter(|named| !named.ordered || order == Order::Total).filter(|_| self.rng.chance(700));
+    fn window_specification(&mut self, scope: &Scope, order: WindowOrdering, named: Option<&NamedWindow>) -> SqlFragment {
+        let named = named.filter(|named| !named.ordered || order == WindowOrdering::Total).filter(|_| self.rng.chance(700));
         let start = match named {
-            Some(named) => Piece::text(Sort::Clause, named.name.clone()),
+            Some(named) => SqlFragment::text(FragmentKind::Clause, named.name.clone()),
             None if self.rng.chance(600) => {
-                let kind = self.kind_of(scope);
-                Piece::form(Sort::Clause, "PARTITION BY {}", [self.read(scope, kind)]).spare()
+                let kind = self.random_type_in(scope);
+                SqlFragment::template(FragmentKind::Clause, "PARTITION BY {}", [self.pick_term(scope, kind)]).optional()
             }
-            None => Piece::nothing(),
+            None => SqlFragment::empty(),
         };
         let order = match order {
-            _ if named.is_some_and(|named| named.ordered) => Piece::nothing(),
-            Order::None => Piece::nothing(),
-            Order::Ties => {
-                let kind = self.kind_of(scope);
-                let key = self.read(scope, kind);
-                Piece::form(Sort::Clause, " ORDER BY {}{}", [key, Piece::text(Sort::Clause, self.direction())])
+            _ if named.is_some_and(|named| named.ordered) => SqlFragment::empty(),
+            WindowOrdering::None => SqlFragment::empty(),
+            WindowOrdering::Ties => {
+                let kind = self.random_type_in(scope);
+                let key = self.pick_term(scope, kind);
+                SqlFragment::template(
+                    FragmentKind::Clause,
+                    " ORDER BY {}{}",
+                    [key, SqlFragment::text(FragmentKind::Clause, self.sort_direction())],
+                )
             }
-            Order::Total if scope.order.is_empty() => Piece::nothing(),
-            Order::Total => Piece::text(Sort::Clause, format!(" ORDER BY {}", self.total(scope))),
+            WindowOrdering::Total if scope.unique_key.is_empty() => SqlFragment::empty(),
+            WindowOrdering::Total => {
+                SqlFragment::text(FragmentKind::Clause, format!(" ORDER BY {}", self.total_order_keys(scope)))
+            }
         };
-        Piece::form(Sort::Clause, "{}{}", [start, order])
+        SqlFragment::template(FragmentKind::Clause, "{}{}", [start, order])
     }
 
     /// Generates sort keys without ties, sometimes preceded by another key.
-    fn total(&mut self, scope: &Scope) -> String {
-        let mut keys: Vec<String> = scope.order.clone();
+    fn total_order_keys(&mut self, scope: &Scope) -> String {
+        let mut keys: Vec<String> = scope.unique_key.clone();
         if self.rng.chance(400) {
-            let kind = self.kind_of(scope);
-            if let Some(atom) = scope.of(kind).next() {
-                keys.insert(0, atom.piece.print(super::Dialect::DataFusion));
+            let kind = self.random_type_in(scope);
+            if let Some(atom) = scope.terms_of_type(kind).next() {
+                keys.insert(0, atom.fragment.to_sql(super::TargetDialect::DataFusion));
             }
         }
-        keys.into_iter().map(|key| format!("{key}{}", self.direction())).collect::<Vec<_>>().join(", ")
+        keys.into_iter().map(|key| format!("{key}{}", self.sort_direction())).collect::<Vec<_>>().join(", ")
     }
 
     /// Picks the direction and null ordering of a sort key.
-    pub(super) fn direction(&mut self) -> &'static str {
-        self.choose(&[(6, ""), (3, " DESC"), (1, " NULLS FIRST"), (1, " DESC NULLS LAST")])
+    pub(super) fn sort_direction(&mut self) -> &'static str {
+        self.choose_weighted(&[(6, ""), (3, " DESC"), (1, " NULLS FIRST"), (1, " DESC NULLS LAST")])
     }
 }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use sheaf_cluster::{Durable, JobId};
+use sheaf_cluster::{JobId, ReplicatedState};
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 #[derive(Default)]
-pub(super) struct Acknowledged {
+pub(super) struct AcknowledgedJobsSurvive {
     jobs: BTreeSet<JobId>,
 }
 
-impl Acknowledged {
-    fn check(&self, durable: &Durable) -> Result<(), String> {
+impl AcknowledgedJobsSurvive {
+    fn check(&self, durable: &ReplicatedState) -> Result<(), String> {
         match self.jobs.iter().find(|job| !durable.jobs.contains_key(*job)) {
             Some(job) => Err(format!("{job} was acknowledged but is not in the log")),
             None => Ok(()),
@@ -20,19 +20,19 @@ impl Acknowledged {
     }
 }
 
-impl Invariant for Acknowledged {
+impl SimInvariant for AcknowledgedJobsSurvive {
     fn name(&self) -> &'static str {
         "acknowledged"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
-        match fact {
-            Fact::Acknowledged { job, .. } => {
+    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::Acknowledged { job, .. } => {
                 self.jobs.insert((*job).clone());
                 Ok(())
             }
-            Fact::Applied { durable, .. } | Fact::Recovered { durable } => self.check(durable),
-            Fact::NotFound { job: Some(job) } if self.jobs.contains(*job) => {
+            SimObservation::Applied { durable, .. } | SimObservation::Recovered { durable } => self.check(durable),
+            SimObservation::NotFound { job: Some(job) } if self.jobs.contains(*job) => {
                 Err(format!("{job} was acknowledged, but its client was later told that it does not exist"))
             }
             _ => Ok(()),

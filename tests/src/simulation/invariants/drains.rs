@@ -1,28 +1,30 @@
 //! Drain invariant: a draining worker gets no new leases, and is released only when it has no unfinished shards.
 
-use sheaf_cluster::Command;
+use sheaf_cluster::SchedulerCommand;
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
-pub(super) struct Drains;
+pub(super) struct GracefulDrain;
 
-impl Invariant for Drains {
+impl SimInvariant for GracefulDrain {
     fn name(&self) -> &'static str {
         "drains"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
-        let Fact::Command { command, .. } = fact else { return Ok(()) };
-        let ledger = &book.ledger;
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
+        let SimObservation::Command { command, .. } = observation else { return Ok(()) };
+        let leases = &reference.leases;
         match command {
-            Command::OpenStage { worker, .. } | Command::Compute { worker, .. } if ledger.draining.contains(worker) => {
+            SchedulerCommand::OpenStage { worker, .. } | SchedulerCommand::Compute { worker, .. }
+                if leases.draining.contains(worker) =>
+            {
                 Err(format!("worker {worker} is draining but was sent {command:?}"))
             }
-            Command::DrainDone { worker } if !ledger.draining.contains(worker) => {
+            SchedulerCommand::DrainDone { worker } if !leases.draining.contains(worker) => {
                 Err(format!("worker {worker} was released although it was not draining"))
             }
-            Command::DrainDone { worker } if ledger.owed(*worker) > 0 => {
-                Err(format!("worker {worker} was released with {} unfinished shards", ledger.owed(*worker)))
+            SchedulerCommand::DrainDone { worker } if leases.unfinished_shard_count(*worker) > 0 => {
+                Err(format!("worker {worker} was released with {} unfinished shards", leases.unfinished_shard_count(*worker)))
             }
             _ => Ok(()),
         }

@@ -3,68 +3,70 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{Durable, Entry, JobId, JobState, Outcome, Reply};
+use sheaf_cluster::{ClusterLogEntry, JobId, JobOutcome, JobState, LogEntryReply, ReplicatedState};
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 #[derive(Default)]
 pub(super) struct EndedOnce {
-    logged: BTreeMap<JobId, Outcome>,
-    told: BTreeMap<JobId, Outcome>,
+    logged: BTreeMap<JobId, JobOutcome>,
+    reported: BTreeMap<JobId, JobOutcome>,
 }
 
 impl EndedOnce {
-    fn keeps(&self, durable: &Durable) -> Result<(), String> {
-        for (job, outcome) in self.logged.iter().chain(&self.told) {
-            let now = durable.jobs.get(job).map(|record| &record.state);
-            if now != Some(&JobState::Ended(outcome.clone())) {
-                return Err(format!("{job} had ended with {outcome:?} but is now {now:?}"));
+    fn check_outcomes_unchanged(&self, durable: &ReplicatedState) -> Result<(), String> {
+        for (job, outcome) in self.logged.iter().chain(&self.reported) {
+            let current = durable.jobs.get(job).map(|record| &record.state);
+            if current != Some(&JobState::Ended(outcome.clone())) {
+                return Err(format!("{job} had ended with {outcome:?} but is now {current:?}"));
             }
         }
         Ok(())
     }
 
-    fn told(&mut self, job: &JobId, state: &JobState) -> Result<(), String> {
+    fn check_reported_state(&mut self, job: &JobId, state: &JobState) -> Result<(), String> {
         let JobState::Ended(outcome) = state else {
-            return match self.told.get(job) {
-                Some(known) => Err(format!("{job} was reported as ended with {known:?}, and later as {state:?}")),
+            return match self.reported.get(job) {
+                Some(earlier) => Err(format!("{job} was reported as ended with {earlier:?}, and later as {state:?}")),
                 None => Ok(()),
             };
         };
         if self.logged.get(job) != Some(outcome) {
             return Err(format!("{job} was reported as ended with {outcome:?}, but the log has {:?}", self.logged.get(job)));
         }
-        match self.told.insert(job.clone(), outcome.clone()) {
-            Some(known) if known != *outcome => Err(format!("{job} was reported as ended with both {known:?} and {outcome:?}")),
+        match self.reported.insert(job.clone(), outcome.clone()) {
+            Some(earlier) if earlier != *outcome => {
+                Err(format!("{job} was reported as ended with both {earlier:?} and {outcome:?}"))
+            }
             _ => Ok(()),
         }
     }
 }
 
-impl Invariant for EndedOnce {
+impl SimInvariant for EndedOnce {
     fn name(&self) -> &'static str {
         "ended once"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
-        match fact {
-            Fact::Applied { entry: Entry::JobEnded { job, outcome, .. }, reply, durable } => {
-                if let Reply::Rejected(reason) = reply {
+    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::Applied { entry: ClusterLogEntry::JobEnded { job, outcome, .. }, reply, durable } => {
+                if let LogEntryReply::Rejected(reason) = reply {
                     return Err(format!("{job} was ended twice: {reason}"));
                 }
                 self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());
-                self.keeps(durable)
+                self.check_outcomes_unchanged(durable)
             }
-            Fact::Recovered { durable } => {
+            SimObservation::Recovered { durable } => {
                 // An entry that was not yet synced at the time of the crash may still have reached the disk.
                 for (job, record) in &durable.jobs {
                     if let JobState::Ended(outcome) = &record.state {
                         self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());
                     }
                 }
-                self.keeps(durable)
+                self.check_outcomes_unchanged(durable)
             }
-            Fact::Told { job, state } => self.told(job, state),
+            SimObservation::StateReported { job, state } => self.check_reported_state(job, state),
             _ => Ok(()),
         }
     }

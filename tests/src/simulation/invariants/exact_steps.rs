@@ -3,32 +3,34 @@
 
 use std::collections::BTreeMap;
 
-use sheaf_cluster::{Command, Stage};
+use sheaf_cluster::{SchedulerCommand, StageId};
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 #[derive(Default)]
 pub(super) struct ExactSteps {
     /// For each stage, the current step and the number of times that each shard was merged.
-    merged: BTreeMap<Stage, (u64, BTreeMap<u32, u32>)>,
+    merged: BTreeMap<StageId, (u64, BTreeMap<u32, u32>)>,
 }
 
 impl ExactSteps {
-    fn command(command: &Command, book: &Book) -> Result<(), String> {
+    fn check_command(command: &SchedulerCommand, reference: &ReferenceModel) -> Result<(), String> {
         match command {
-            Command::Accept { stage, step, block } => {
-                let Some(now) = book.ledger.step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
-                let range = block.range(now.counts.len() as u32);
-                match range.clone().find(|shard| now.counts[*shard as usize] > 0) {
+            SchedulerCommand::Accept { stage, step, block } => {
+                let Some(current) = reference.leases.step(stage, *step) else {
+                    return Err(format!("{stage} is not at step {step}"));
+                };
+                let range = block.range(current.counts.len() as u32);
+                match range.clone().find(|shard| current.counts[*shard as usize] > 0) {
                     Some(shard) => Err(format!("shard {shard} of {stage} step {step} was accepted twice")),
                     None if range.is_empty() => Err(format!("{block:?} of {stage} covers no shards")),
                     None => Ok(()),
                 }
             }
-            Command::CompleteStep { stage, step } => match book.ledger.step(stage, *step) {
-                Some(now) if now.complete => Err(format!("{stage} step {step} was completed twice")),
-                Some(now) if now.counts.iter().any(|count| *count != 1) => {
-                    Err(format!("{stage} step {step} was completed with the per-shard counts {:?}", now.counts))
+            SchedulerCommand::CompleteStep { stage, step } => match reference.leases.step(stage, *step) {
+                Some(current) if current.complete => Err(format!("{stage} step {step} was completed twice")),
+                Some(current) if current.counts.iter().any(|count| *count != 1) => {
+                    Err(format!("{stage} step {step} was completed with the per-shard counts {:?}", current.counts))
                 }
                 Some(_) => Ok(()),
                 None => Err(format!("{stage} is not at step {step}")),
@@ -38,19 +40,19 @@ impl ExactSteps {
     }
 }
 
-impl Invariant for ExactSteps {
+impl SimInvariant for ExactSteps {
     fn name(&self) -> &'static str {
         "exact steps"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
-        match fact {
-            Fact::Leads { .. } => self.merged.clear(),
-            Fact::Command { command, .. } => return Self::command(command, book),
-            Fact::Merged { stage, step, range } => {
-                let (at, counts) = self.merged.entry((*stage).clone()).or_default();
-                if at != step {
-                    (*at, *counts) = (*step, BTreeMap::new());
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::BecameLeader { .. } => self.merged.clear(),
+            SimObservation::Command { command, .. } => return Self::check_command(command, reference),
+            SimObservation::Merged { stage, step, range } => {
+                let (current_step, counts) = self.merged.entry((*stage).clone()).or_default();
+                if current_step != step {
+                    (*current_step, *counts) = (*step, BTreeMap::new());
                 }
                 for shard in range.clone() {
                     let count = counts.entry(shard).or_default();
@@ -60,8 +62,12 @@ impl Invariant for ExactSteps {
                     }
                 }
             }
-            Fact::Totalled { stage, step, shards } => {
-                let merged = self.merged.get(*stage).filter(|(at, _)| at == step).map_or(0, |(_, counts)| counts.len());
+            SimObservation::StepTotaled { stage, step, shards } => {
+                let merged = self
+                    .merged
+                    .get(*stage)
+                    .filter(|(current_step, _)| current_step == step)
+                    .map_or(0, |(_, counts)| counts.len());
                 if merged != *shards as usize {
                     return Err(format!("{stage} step {step} was totaled with {merged} of {shards} shards"));
                 }

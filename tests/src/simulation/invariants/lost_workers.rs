@@ -1,27 +1,31 @@
 //! Invariant: no command is sent to a worker that has been declared lost.
 
-use sheaf_cluster::Command;
+use sheaf_cluster::SchedulerCommand;
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 pub(super) struct LostWorkers;
 
-impl Invariant for LostWorkers {
+impl SimInvariant for LostWorkers {
     fn name(&self) -> &'static str {
         "lost workers"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
-        let Fact::Command { command, .. } = fact else { return Ok(()) };
-        let to = match command {
-            Command::OpenStage { worker, .. }
-            | Command::Compute { worker, .. }
-            | Command::CloseStage { worker, .. }
-            | Command::Refuse { worker, .. }
-            | Command::Disconnect { worker, .. }
-            | Command::DrainDone { worker } => *worker,
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
+        let SimObservation::Command { command, .. } = observation else { return Ok(()) };
+        let recipient = match command {
+            SchedulerCommand::OpenStage { worker, .. }
+            | SchedulerCommand::Compute { worker, .. }
+            | SchedulerCommand::CloseStage { worker, .. }
+            | SchedulerCommand::Reject { worker, .. }
+            | SchedulerCommand::Disconnect { worker, .. }
+            | SchedulerCommand::DrainDone { worker } => *worker,
             _ => return Ok(()),
         };
-        if book.ledger.alive.contains(&to) { Ok(()) } else { Err(format!("worker {to} is lost but was sent {command:?}")) }
+        if reference.leases.alive.contains(&recipient) {
+            Ok(())
+        } else {
+            Err(format!("worker {recipient} is lost but was sent {command:?}"))
+        }
     }
 }

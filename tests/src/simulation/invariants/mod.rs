@@ -8,100 +8,103 @@ mod bounded_blocks;
 mod drains;
 mod ended_once;
 mod exact_steps;
-mod ledger;
+mod lease_model;
 mod lost_workers;
-mod nothing_forgotten;
+mod monotonicity;
+mod no_orphaned_shards;
 mod one_job_per_key;
-mod one_order;
 mod outcomes;
 mod progress;
 mod published_once;
-mod rising;
-mod same_bits;
+mod reproducibility;
+mod single_assignment;
 mod stale_tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use sheaf_cluster::{Command, Durable, Engine, Entry, Event, JobId, JobState, Millis, Reply, Stage, Term};
+use sheaf_cluster::{
+    ClusterLogEntry, JobId, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerCommand, SchedulerEvent,
+    SchedulerStateMachine, StageId, Term,
+};
 
-use super::clients::{JobSpec, Poison};
-use super::problem::Work;
-pub(super) use ledger::Ledger;
+use super::clients::{JobSpec, PoisonShard};
+use super::problem::SimStageSpec;
+pub(super) use lease_model::LeaseModel;
 
 /// Something that happened during a run.
-pub(super) enum Fact<'a> {
+pub(super) enum SimObservation<'a> {
     /// A coordinator process has recovered its log.
-    Recovered { durable: &'a Durable },
+    Recovered { durable: &'a ReplicatedState },
     /// A coordinator has become the leader, with a new scheduler.
-    Leads { term: Term },
+    BecameLeader { term: Term },
     /// The scheduler receives an event.
-    Event { event: &'a Event, now: Millis },
+    Event { event: &'a SchedulerEvent, now: Millis },
     /// The scheduler has issued a command in response to `event`.
-    Command { event: &'a Event, command: &'a Command },
+    Command { event: &'a SchedulerEvent, command: &'a SchedulerCommand },
     /// All commands for an event have been executed.
-    Settled { engine: &'a Engine },
+    Settled { engine: &'a SchedulerStateMachine },
     /// A log entry was applied.
-    Applied { entry: &'a Entry, reply: &'a Reply, durable: &'a Durable },
+    Applied { entry: &'a ClusterLogEntry, reply: &'a LogEntryReply, durable: &'a ReplicatedState },
     /// A client was notified that its job was accepted.
     Acknowledged { job: &'a JobId, key: Option<&'a str> },
     /// A client was sent the state of its job.
-    Told { job: &'a JobId, state: &'a JobState },
+    StateReported { job: &'a JobId, state: &'a JobState },
     /// A client was notified that its job does not exist.
     NotFound { job: Option<&'a JobId> },
     /// A stage's aggregator has produced the input of a step.
-    Message { stage: &'a Stage, work: Work, step: u64, message: &'a [u8] },
+    StepInput { stage: &'a StageId, work: SimStageSpec, step: u64, message: &'a [u8] },
     /// The aggregator has merged a block.
-    Merged { stage: &'a Stage, step: u64, range: Range<u32> },
+    Merged { stage: &'a StageId, step: u64, range: Range<u32> },
     /// The aggregator has taken the total of a step.
-    Totalled { stage: &'a Stage, step: u64, shards: u32 },
+    StepTotaled { stage: &'a StageId, step: u64, shards: u32 },
     /// The aggregator has produced the result of its stage.
-    Product { stage: &'a Stage, work: Work, product: &'a str },
+    StageResult { stage: &'a StageId, work: SimStageSpec, result: &'a str },
     /// A model version was published.
     Published { versions: &'a [String] },
     /// The run has ended. `unfinished` describes the jobs and submissions that are still pending.
-    Over { unfinished: &'a [String] },
+    RunEnded { unfinished: &'a [String] },
 }
 
 /// A property that must hold throughout a run.
-pub(super) trait Invariant {
+pub(super) trait SimInvariant {
     /// Returns the name of the invariant in reports.
     fn name(&self) -> &'static str;
     /// Checks one observation. `reference` does not include this observation yet.
-    fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String>;
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String>;
 }
 
-fn all() -> Vec<Box<dyn Invariant>> {
+fn all_invariants() -> Vec<Box<dyn SimInvariant>> {
     vec![
-        Box::new(acknowledged::Acknowledged::default()),
+        Box::new(acknowledged::AcknowledgedJobsSurvive::default()),
         Box::new(bounded_blocks::BoundedBlocks::default()),
-        Box::new(drains::Drains),
+        Box::new(drains::GracefulDrain),
         Box::new(ended_once::EndedOnce::default()),
         Box::new(exact_steps::ExactSteps::default()),
         Box::new(lost_workers::LostWorkers),
-        Box::new(nothing_forgotten::NothingForgotten::default()),
+        Box::new(no_orphaned_shards::NoOrphanedShards::default()),
         Box::new(one_job_per_key::OneJobPerKey::default()),
-        Box::new(one_order::OneOrder),
-        Box::new(outcomes::Outcomes::default()),
-        Box::new(progress::Progress),
+        Box::new(single_assignment::SingleAssignment),
+        Box::new(outcomes::JustifiedOutcomes::default()),
+        Box::new(progress::EventualProgress),
         Box::new(published_once::PublishedOnce),
-        Box::new(rising::Rising::default()),
-        Box::new(same_bits::SameBits),
+        Box::new(monotonicity::Monotonicity::default()),
+        Box::new(reproducibility::Reproducibility),
         Box::new(stale_tokens::StaleTokens),
     ]
 }
 
 /// The facts about a run that are tracked independently of the system under test.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct ReferenceModel {
     specs: BTreeMap<JobId, JobSpec>,
     cancelled: BTreeSet<JobId>,
-    failures: BTreeMap<(Stage, u32), u32>,
-    pub ledger: Ledger,
+    failures: BTreeMap<(StageId, u32), u32>,
+    pub leases: LeaseModel,
 }
 
-impl Book {
-    pub fn ordered(&mut self, job: &JobId, spec: JobSpec) {
+impl ReferenceModel {
+    pub fn record_submission(&mut self, job: &JobId, spec: JobSpec) {
         self.specs.insert(job.clone(), spec);
     }
 
@@ -109,11 +112,11 @@ impl Book {
         self.specs.get(job)
     }
 
-    pub fn poison(&self, job: &JobId) -> Option<Poison> {
+    pub fn poison(&self, job: &JobId) -> Option<PoisonShard> {
         self.specs.get(job)?.poison
     }
 
-    pub fn cancelled(&mut self, job: &JobId) {
+    pub fn record_cancellation(&mut self, job: &JobId) {
         self.cancelled.insert(job.clone());
     }
 
@@ -122,42 +125,42 @@ impl Book {
     }
 
     /// Records that a shard failed on a worker because of poison or a full disk.
-    pub fn shard_failed(&mut self, stage: &Stage, shard: u32) {
+    pub fn record_shard_failure(&mut self, stage: &StageId, shard: u32) {
         *self.failures.entry((stage.clone(), shard)).or_default() += 1;
     }
 }
 
 /// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Breach {
+pub(super) struct InvariantViolation {
     pub invariant: &'static str,
-    pub what: String,
+    pub description: String,
 }
 
 /// Passes observations to all invariants and keeps the first violation.
-pub(super) struct Watch {
-    pub book: Book,
-    invariants: Vec<Box<dyn Invariant>>,
-    pub breach: Option<Breach>,
+pub(super) struct InvariantChecker {
+    pub reference: ReferenceModel,
+    invariants: Vec<Box<dyn SimInvariant>>,
+    pub violation: Option<InvariantViolation>,
 }
 
-impl Default for Watch {
+impl Default for InvariantChecker {
     fn default() -> Self {
-        Self { book: Book::default(), invariants: all(), breach: None }
+        Self { reference: ReferenceModel::default(), invariants: all_invariants(), violation: None }
     }
 }
 
-impl Watch {
-    pub fn see(&mut self, fact: &Fact<'_>) {
-        if self.breach.is_some() {
+impl InvariantChecker {
+    pub fn observe(&mut self, observation: &SimObservation<'_>) {
+        if self.violation.is_some() {
             return;
         }
         for invariant in &mut self.invariants {
-            if let Err(what) = invariant.see(fact, &self.book) {
-                self.breach = Some(Breach { invariant: invariant.name(), what });
+            if let Err(description) = invariant.observe(observation, &self.reference) {
+                self.violation = Some(InvariantViolation { invariant: invariant.name(), description });
                 return;
             }
         }
-        self.book.ledger.take(fact);
+        self.reference.leases.apply(observation);
     }
 }

@@ -7,65 +7,71 @@
 //! * Its deadline passed.
 //! * Its client canceled it.
 
-use sheaf_cluster::{Entry, FailKind, JobId, Millis, Options, Outcome};
+use sheaf_cluster::{ClusterLogEntry, FailKind, JobId, JobOutcome, Millis, SchedulingOptions};
 
 use super::super::clients::JobSpec;
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 #[derive(Default)]
-pub(super) struct Outcomes {
+pub(super) struct JustifiedOutcomes {
     now: Millis,
 }
 
-impl Outcomes {
-    fn judge(&self, job: &JobId, outcome: &Outcome, deadline: Option<Millis>, book: &Book) -> Result<(), String> {
-        let Some(spec) = book.spec(job) else { return Err(format!("{job} ended but was never submitted")) };
+impl JustifiedOutcomes {
+    fn check_outcome(
+        &self,
+        job: &JobId,
+        outcome: &JobOutcome,
+        deadline: Option<Millis>,
+        reference: &ReferenceModel,
+    ) -> Result<(), String> {
+        let Some(spec) = reference.spec(job) else { return Err(format!("{job} ended but was never submitted")) };
         match outcome {
-            Outcome::Succeeded { .. } if spec.poison.is_some() => Err(format!("{job} has a poison shard but succeeded")),
-            Outcome::Succeeded { .. } => Ok(()),
-            Outcome::Cancelled if book.was_cancelled(job) => Ok(()),
-            Outcome::Cancelled => Err(format!("{job} was canceled without a request")),
-            Outcome::Failed { kind: FailKind::Deadline, .. } => match deadline {
+            JobOutcome::Succeeded { .. } if spec.poison.is_some() => Err(format!("{job} has a poison shard but succeeded")),
+            JobOutcome::Succeeded { .. } => Ok(()),
+            JobOutcome::Cancelled if reference.was_cancelled(job) => Ok(()),
+            JobOutcome::Cancelled => Err(format!("{job} was canceled without a request")),
+            JobOutcome::Failed { kind: FailKind::Deadline, .. } => match deadline {
                 Some(deadline) if deadline <= self.now => Ok(()),
                 _ => Err(format!("{job} failed with the deadline {deadline:?}, which had not passed at {}", self.now)),
             },
-            Outcome::Failed { kind: FailKind::Data, message, .. } => shard_failed(job, spec, message, book),
-            Outcome::Failed { kind, message, .. } => Err(format!("{job} failed ({kind:?}): {message}")),
+            JobOutcome::Failed { kind: FailKind::Data, message, .. } => check_shard_failure(job, spec, message, reference),
+            JobOutcome::Failed { kind, message, .. } => Err(format!("{job} failed ({kind:?}): {message}")),
         }
     }
 }
 
-fn shard_failed(job: &JobId, spec: &JobSpec, message: &str, book: &Book) -> Result<(), String> {
+fn check_shard_failure(job: &JobId, spec: &JobSpec, message: &str, reference: &ReferenceModel) -> Result<(), String> {
     if let Some(poison) = spec.poison
         && message.contains(&format!("shard {} of stage {job}/", poison.shard))
     {
         return Ok(());
     }
-    let tries = Options::default().max_attempts;
-    let often = |((stage, shard), count): (&(sheaf_cluster::Stage, u32), &u32)| {
-        stage.job == *job && *count >= tries && message.contains(&format!("shard {shard} of stage {stage} "))
+    let max_attempts = SchedulingOptions::default().max_attempts;
+    let is_exhausted = |((stage, shard), count): (&(sheaf_cluster::StageId, u32), &u32)| {
+        stage.job == *job && *count >= max_attempts && message.contains(&format!("shard {shard} of stage {stage} "))
     };
-    match book.failures.iter().any(often) || book.ledger.losses.iter().any(often) {
+    match reference.failures.iter().any(is_exhausted) || reference.leases.losses.iter().any(is_exhausted) {
         true => Ok(()),
-        false => Err(format!("{job} failed because of a shard that did not fail {tries} times: {message}")),
+        false => Err(format!("{job} failed because of a shard that did not fail {max_attempts} times: {message}")),
     }
 }
 
-impl Invariant for Outcomes {
+impl SimInvariant for JustifiedOutcomes {
     fn name(&self) -> &'static str {
         "outcomes"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
-        match fact {
-            Fact::Event { now, .. } => {
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::Event { now, .. } => {
                 // The leader's clock may jump back, so compare deadlines with the latest time that it has shown.
                 self.now = self.now.max(*now);
                 Ok(())
             }
-            Fact::Applied { entry: Entry::JobEnded { job, outcome, .. }, durable, .. } => {
+            SimObservation::Applied { entry: ClusterLogEntry::JobEnded { job, outcome, .. }, durable, .. } => {
                 let deadline = durable.jobs.get(job).and_then(|record| record.deadline);
-                self.judge(job, outcome, deadline, book)
+                self.check_outcome(job, outcome, deadline, reference)
             }
             _ => Ok(()),
         }

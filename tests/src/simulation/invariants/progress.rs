@@ -1,17 +1,17 @@
 //! Liveness invariant: within a time limit after the chaos period, every job ends and its client learns the outcome.
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
-pub(super) struct Progress;
+pub(super) struct EventualProgress;
 
-impl Invariant for Progress {
+impl SimInvariant for EventualProgress {
     fn name(&self) -> &'static str {
         "progress"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
-        match fact {
-            Fact::Over { unfinished } if !unfinished.is_empty() => {
+    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::RunEnded { unfinished } if !unfinished.is_empty() => {
                 Err(format!("still unfinished at the end of the recovery period: {}", unfinished.join("; ")))
             }
             _ => Ok(()),

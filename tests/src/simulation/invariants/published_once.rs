@@ -1,17 +1,18 @@
 //! Invariant: a job publishes one model version, however often the coordinator restarts.
 
-use super::{Book, Fact, Invariant};
+use super::{ReferenceModel, SimInvariant, SimObservation};
 
 pub(super) struct PublishedOnce;
 
-impl Invariant for PublishedOnce {
+impl SimInvariant for PublishedOnce {
     fn name(&self) -> &'static str {
         "published once"
     }
 
-    fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
-        let Fact::Published { versions } = fact else { return Ok(()) };
-        let twice = versions.iter().enumerate().find(|(at, job)| versions[..*at].contains(job));
-        twice.map_or(Ok(()), |(at, job)| Err(format!("{job} published version {at} after it had already published one")))
+    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
+        let SimObservation::Published { versions } = observation else { return Ok(()) };
+        let twice = versions.iter().enumerate().find(|(version, job)| versions[..*version].contains(job));
+        twice
+            .map_or(Ok(()), |(version, job)| Err(format!("{job} published version {version} after it had already published one")))
     }
 }

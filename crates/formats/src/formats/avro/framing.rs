@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, BufRead, Read};
 use std::rc::Rc;
 
-use crate::formats::Input;
+use crate::formats::FileInput;
 
 /// The length of the marker that ends the header and every block.
 pub(in crate::formats) const SYNC_MARKER_BYTES: u64 = 16;
@@ -50,7 +50,7 @@ impl BlockPosition {
 
 /// A file whose end is an error unless it is the end of a block.
 pub(super) struct FramedInput {
-    pub(super) file: Input,
+    pub(super) file: FileInput,
     /// Shared with the caller, which sets it to [`BlockPosition::Start`] once the decoder has read the header.
     pub(super) position: Rc<Cell<BlockPosition>>,
 }

@@ -1,20 +1,23 @@
 //! The `binarize` step: maps values above a threshold to 1 and others to 0, like `Binarizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
 use super::bucketize;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
-const ANY: Range = Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
+const ANY: ParameterRange = ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "binarize",
     doc: "maps values above a threshold to 1 and all other values to 0",
-    takes: Takes::Keys(&[COLUMNS, row("threshold", ANY, Unsaid::Is("0"), "values at or below this threshold become 0")], as_written),
-    same: &["Binarizer"],
-    plan: planned::<Binarize>,
+    syntax: StepSyntax::Keys(
+        &[COLUMNS, parameter_row("threshold", ANY, ParameterDefault::Fixed("0"), "values at or below this threshold become 0")],
+        store_unchanged,
+    ),
+    aliases: &["Binarizer"],
+    plan: plan_arguments::<Binarize>,
 };
 
 #[derive(Deserialize)]
@@ -25,8 +28,8 @@ struct Binarize {
     threshold: f64,
 }
 
-impl Arguments for Binarize {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Binarize {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         // A bin includes its lower edge, but the threshold itself must map to 0, so the edge is the next larger float.
         bucketize::plan(planner, &self.columns, &[self.threshold.next_up()])
     }

@@ -2,25 +2,32 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Kind;
-use crate::features::op::{Bins, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{BinningOp, FeatureOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
+use crate::features::types::FeatureType;
 
-const EDGES: Range = Range::Other("ascending numbers", r#"{"type": "array", "items": {"type": "number"}, "minItems": 1}"#);
+const EDGES: ParameterRange =
+    ParameterRange::Other("ascending numbers", r#"{"type": "array", "items": {"type": "number"}, "minItems": 1}"#);
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "bucketize",
     doc: "replaces each value with its bin index, which is the number of edges at or below the value",
-    takes: Takes::Keys(
-        &[COLUMNS, row("edges", EDGES, Unsaid::Needed, "the boundaries between the bins").same(&["boundaries", "bins"])],
-        ascending,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row("edges", EDGES, ParameterDefault::Required, "the boundaries between the bins")
+                .with_aliases(&["boundaries", "bins"]),
+        ],
+        validate_edges,
     ),
-    same: &["Bucketizer", "digitize"],
-    plan: planned::<Bucketize>,
+    aliases: &["Bucketizer", "digitize"],
+    plan: plan_arguments::<Bucketize>,
 };
 
 #[derive(Deserialize)]
@@ -30,31 +37,35 @@ struct Bucketize {
     edges: Vec<f64>,
 }
 
-fn ascending(written: Written) -> Result<Value, Refusal> {
-    let edges = written.get("edges").and_then(|edges| serde_json::from_value::<Vec<f64>>(edges.clone()).ok());
+fn validate_edges(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let edges = args.get("edges").and_then(|edges| serde_json::from_value::<Vec<f64>>(edges.clone()).ok());
     match edges {
-        Some(edges) if !edges.is_empty() && edges.windows(2).all(|two| two[0] < two[1]) => Ok(Value::Object(written)),
-        _ => Err(("edges", "`edges` must be a list of strictly increasing numbers", "for example `edges: [18, 65]` for three bins")),
+        Some(edges) if !edges.is_empty() && edges.windows(2).all(|two| two[0] < two[1]) => Ok(Value::Object(args)),
+        _ => Err((
+            "edges",
+            "`edges` must be a list of strictly increasing numbers",
+            "for example `edges: [18, 65]` for three bins",
+        )),
     }
 }
 
-impl Arguments for Bucketize {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Bucketize {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         plan(planner, &self.columns, &self.edges)
     }
 }
 
 /// Plans binning with the given edges.
-pub fn plan(planner: &mut Planner<'_>, columns: &[String], edges: &[f64]) -> Vec<Planned> {
-    let bins = |column: &String| Op::Bins(Bins { column: column.clone(), edges: edges.to_vec() });
-    vec![Planned::Ready(binned(planner, columns).iter().map(bins).collect())]
+pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], edges: &[f64]) -> Vec<StepAction> {
+    let bins = |column: &String| FeatureOp::Bins(BinningOp { column: column.clone(), edges: edges.to_vec() });
+    vec![StepAction::Ready(select_for_binning(planner, columns).iter().map(bins).collect())]
 }
 
 /// Resolves the columns to bin, changes their type to integer, and returns their names.
-pub fn binned(planner: &mut Planner<'_>, columns: &[String]) -> Vec<String> {
-    let names = planner.numbers(columns);
+pub fn select_for_binning(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<String> {
+    let names = planner.select_numeric(columns);
     for name in &names {
-        planner.replace(name, Kind::Plain(Type::Int(32)));
+        planner.replace(name, FeatureColumnKind::Plain(FeatureType::Int(32)));
     }
     names
 }

@@ -2,33 +2,38 @@
 //! Spark's `VectorIndexer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::one_hot::MOST_CATEGORIES;
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Affine, Op, Slots, Unknown};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use super::one_hot::MAX_CATEGORIES;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{AffineOp, FeatureOp, OneHotOp, UnknownCategoryPolicy};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "categorize",
     doc: "one-hot encodes numeric columns that have few distinct values in the training rows; the others stay numeric",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("max_categories", Range::Whole(2, MOST_CATEGORIES), Unsaid::Is("20"), "maximum number of distinct values in a categorical column"),
-            row(
+            parameter_row(
+                "max_categories",
+                ParameterRange::Integer(2, MAX_CATEGORIES),
+                ParameterDefault::Fixed("20"),
+                "maximum number of distinct values in a categorical column",
+            ),
+            parameter_row(
                 "unknown",
-                Range::Word(&["zero", "error"]),
-                Unsaid::Is("zero"),
+                ParameterRange::OneOf(&["zero", "error"]),
+                ParameterDefault::Fixed("zero"),
                 "how to handle a category not seen in training: encode it as all zeros, or fail",
             ),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["VectorIndexer"],
-    plan: planned::<Categorize>,
+    aliases: &["VectorIndexer"],
+    plan: plan_arguments::<Categorize>,
 };
 
 #[derive(Deserialize)]
@@ -36,28 +41,35 @@ pub const STEP: Step = Step {
 struct Categorize {
     columns: Vec<String>,
     max_categories: u64,
-    unknown: Unknown,
+    unknown: UnknownCategoryPolicy,
 }
 
-impl Arguments for Categorize {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Categorize {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Categorize { columns, max_categories, unknown } = self;
-        let names = planner.numbers(&columns);
+        let names = planner.select_numeric(&columns);
         // Which columns stay numeric depends on the data, so later steps must treat all of them as encoded.
         for name in &names {
-            planner.encode(name, Kind::Slots);
+            planner.encode(name, FeatureColumnKind::Slots);
         }
-        let blank = |column: &String| Op::Slots(Slots { column: column.clone(), names: Vec::new(), dropped: None, unknown });
-        let ops = names.iter().map(blank).collect();
-        vec![Planned::learn("categorize", Statistic::FewValues(max_categories), names, ops, |op, facts| {
-            let Op::Slots(slots) = op else { return Ok(()) };
-            slots.names = facts.few_values(&slots.column)?;
-            // The column has too many distinct values, so pass it through unchanged.
-            if slots.names.is_empty() {
-                let column = slots.column.clone();
-                *op = Op::Affine(Affine { column, shift: 0.0, scale: 1.0 });
-            }
-            Ok(())
-        })]
+        let unfitted =
+            |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+        let ops = names.iter().map(unfitted).collect();
+        vec![StepAction::fit_constants(
+            "categorize",
+            FeatureStatistic::LowCardinalityValues(max_categories),
+            names,
+            ops,
+            |op, facts| {
+                let FeatureOp::Slots(slots) = op else { return Ok(()) };
+                slots.names = facts.low_cardinality_values(&slots.column)?;
+                // The column has too many distinct values, so pass it through unchanged.
+                if slots.names.is_empty() {
+                    let column = slots.column.clone();
+                    *op = FeatureOp::Affine(AffineOp { column, shift: 0.0, scale: 1.0 });
+                }
+                Ok(())
+            },
+        )]
     }
 }

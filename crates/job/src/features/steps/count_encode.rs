@@ -2,25 +2,34 @@
 //! category_encoders.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use super::one_hot::MOST_CATEGORIES;
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Op, Table};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use super::one_hot::MAX_CATEGORIES;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{CategoryLookupOp, FeatureOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "count_encode",
     doc: "replaces each category with its count in the training rows, or 0 if unseen; missing values count as a category",
-    takes: Takes::Keys(
-        &[COLUMNS, row("share", Range::Flag, Unsaid::Is("false"), "divide the counts by the number of training rows").same(&["normalize"])],
-        as_written,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row(
+                "share",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("false"),
+                "divide the counts by the number of training rows",
+            )
+            .with_aliases(&["normalize"]),
+        ],
+        store_unchanged,
     ),
-    same: &["CountEncoder", "CountFrequencyEncoder"],
-    plan: planned::<CountEncode>,
+    aliases: &["CountEncoder", "CountFrequencyEncoder"],
+    plan: plan_arguments::<CountEncode>,
 };
 
 #[derive(Deserialize)]
@@ -31,17 +40,18 @@ struct CountEncode {
     share: bool,
 }
 
-impl Arguments for CountEncode {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let (names, share) = (planner.categories_of(&self.columns, false), self.share);
+impl StepArguments for CountEncode {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let (names, share) = (planner.select_categorical(&self.columns, false), self.share);
         for name in &names {
-            planner.encode(name, Kind::Plain(Type::Float64));
+            planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
-        let blank = |column: &String| Table { unseen: Some(0.0), missing: Some(0.0), ..Table::of(column) };
-        let ops = names.iter().map(|column| Op::Table(blank(column))).collect();
-        let statistic = Statistic::Values { limit: MOST_CATEGORIES, advice: None };
-        vec![Planned::learn("count_encode", statistic, names, ops, move |op, facts| {
-            if let Op::Table(table) = op {
+        let unfitted =
+            |column: &String| CategoryLookupOp { unseen: Some(0.0), missing: Some(0.0), ..CategoryLookupOp::unfitted(column) };
+        let ops = names.iter().map(|column| FeatureOp::Table(unfitted(column))).collect();
+        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, advice: None };
+        vec![StepAction::fit_constants("count_encode", statistic, names, ops, move |op, facts| {
+            if let FeatureOp::Table(table) = op {
                 let seen = facts.values(&table.column)?;
                 let number = |rows: u64| if share { rows as f64 / seen.rows as f64 } else { rows as f64 };
                 (table.names, table.numbers) = seen.values.iter().map(|(value, rows)| (value.clone(), number(*rows))).unzip();

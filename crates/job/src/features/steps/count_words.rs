@@ -1,36 +1,46 @@
 //! The `count_words` step: bag-of-words term counts over a fitted vocabulary, like scikit-learn's `CountVectorizer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Param, Range, SHARE, Unsaid, row};
-use sheaf_learn::statistics::words::Chosen;
-use sheaf_learn::text::Analysis;
+use sheaf_learn::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use sheaf_learn::statistics::words::TermSelection;
+use sheaf_learn::text::AnalyzerConfig;
 
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Op, Terms};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::words::{LOWERCASE, NGRAMS, PATTERN, STOP_WORDS, Spoken};
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{FeatureOp, TermIndex};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::words::{LOWERCASE, NGRAMS, PATTERN, STOP_WORDS, TextStepArgs};
 
 /// Default maximum vocabulary size.
-const MOST_TERMS: u64 = 100_000;
+const DEFAULT_MAX_TERMS: u64 = 100_000;
 
-pub(super) const MIN_TEXTS: Param =
-    row("min_texts", Range::Whole(1, u64::MAX), Unsaid::Is("1"), "minimum number of training texts that must contain a term")
-        .same(&["min_df", "min_count"]);
-pub(super) const MAX_SHARE: Param =
-    row("max_share", SHARE, Unsaid::Is("1"), "maximum fraction of training texts that may contain a term").same(&["max_df"]);
-pub(super) const MAX_TERMS: Param =
-    row("max_terms", Range::Whole(1, 1 << 24), Unsaid::Is("100000"), "maximum vocabulary size; the most frequent terms are kept").same(&[
-        "max_features",
-        "vocab_size",
-        "vocabulary_size",
-    ]);
+pub(super) const MIN_TEXTS: ParameterSpec = parameter_row(
+    "min_texts",
+    ParameterRange::Integer(1, u64::MAX),
+    ParameterDefault::Fixed("1"),
+    "minimum number of training texts that must contain a term",
+)
+.with_aliases(&["min_df", "min_count"]);
+pub(super) const MAX_SHARE: ParameterSpec = parameter_row(
+    "max_share",
+    POSITIVE_FRACTION,
+    ParameterDefault::Fixed("1"),
+    "maximum fraction of training texts that may contain a term",
+)
+.with_aliases(&["max_df"]);
+pub(super) const MAX_TERMS: ParameterSpec = parameter_row(
+    "max_terms",
+    ParameterRange::Integer(1, 1 << 24),
+    ParameterDefault::Fixed("100000"),
+    "maximum vocabulary size; the most frequent terms are kept",
+)
+.with_aliases(&["max_features", "vocab_size", "vocabulary_size"]);
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "count_words",
     doc: "bag of words: counts how often each term of the training vocabulary occurs in a text",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
             LOWERCASE,
@@ -40,53 +50,64 @@ pub const STEP: Step = Step {
             MIN_TEXTS,
             MAX_SHARE,
             MAX_TERMS,
-            row("binary", Range::Flag, Unsaid::Is("false"), "use 1 instead of the count for every term that occurs"),
+            parameter_row(
+                "binary",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("false"),
+                "use 1 instead of the count for every term that occurs",
+            ),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["CountVectorizer", "count", "bag_of_words"],
-    plan: planned::<CountWords>,
+    aliases: &["CountVectorizer", "count", "bag_of_words"],
+    plan: plan_arguments::<CountWords>,
 };
 
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct CountWords(Spoken);
+struct CountWords(TextStepArgs);
 
-impl Arguments for CountWords {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        learnt(&self.0, planner, "count_words", |_, _| None)
+impl StepArguments for CountWords {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        plan_vocabulary(&self.0, planner, "count_words", |_, _| None)
     }
 }
 
 /// Plans a step that fits a vocabulary. `weight` computes a term's weight from the total number of texts and the number
 /// of texts that contain the term.
-pub(super) fn learnt(
-    spoken: &Spoken,
-    planner: &mut Planner<'_>,
+pub(super) fn plan_vocabulary(
+    args: &TextStepArgs,
+    planner: &mut FeaturePlanner<'_>,
     label: &str,
     weight: impl Fn(f64, f64) -> Option<f64> + Send + Sync + 'static,
-) -> Vec<Planned> {
-    let (columns, ops, analysis) = spoken.operations(planner, &Terms::Known(Vec::new()));
+) -> Vec<StepAction> {
+    let (columns, ops, analysis) = args.operations(planner, &TermIndex::Known(Vec::new()));
     for name in &columns {
-        planner.encode(name, Kind::Words);
+        planner.encode(name, FeatureColumnKind::Words);
     }
-    vec![Planned::learn(label, Statistic::Words(chosen(spoken, analysis)), columns, ops, move |op, facts| {
-        if let Op::Words(words) = op {
-            let seen = facts.words(&words.column)?;
-            let weights: Option<Vec<f64>> =
-                seen.terms.iter().map(|(_, texts)| weight(seen.texts as f64, *texts as f64)).collect();
-            words.weights = weights.unwrap_or_default();
-            words.terms = Terms::Known(seen.terms.iter().map(|(term, _)| term.clone()).collect());
-        }
-        Ok(())
-    })]
+    vec![StepAction::fit_constants(
+        label,
+        FeatureStatistic::Words(term_selection(args, analysis)),
+        columns,
+        ops,
+        move |op, facts| {
+            if let FeatureOp::Words(words) = op {
+                let vocabulary = facts.words(&words.column)?;
+                let weights: Option<Vec<f64>> =
+                    vocabulary.terms.iter().map(|(_, texts)| weight(vocabulary.texts as f64, *texts as f64)).collect();
+                words.weights = weights.unwrap_or_default();
+                words.terms = TermIndex::Known(vocabulary.terms.iter().map(|(term, _)| term.clone()).collect());
+            }
+            Ok(())
+        },
+    )]
 }
 
-fn chosen(spoken: &Spoken, analysis: Analysis) -> Chosen {
-    Chosen {
+fn term_selection(args: &TextStepArgs, analysis: AnalyzerConfig) -> TermSelection {
+    TermSelection {
         analysis,
-        least_texts: spoken.min_texts.unwrap_or(1),
-        most_share: spoken.max_share.unwrap_or(1.0),
-        most_terms: spoken.max_terms.unwrap_or(MOST_TERMS),
+        least_texts: args.min_texts.unwrap_or(1),
+        most_share: args.max_share.unwrap_or(1.0),
+        most_terms: args.max_terms.unwrap_or(DEFAULT_MAX_TERMS),
     }
 }

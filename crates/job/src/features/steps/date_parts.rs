@@ -2,27 +2,31 @@
 //! The input column is removed from the feature set.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Col;
-use crate::features::op::{DatePart, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::frame::FeatureColumn;
+use crate::features::op::{DatePart, FeatureOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::stored;
-use crate::features::types::Type;
-use crate::features::zone::{ZONE, zone};
+use crate::features::types::FeatureType;
+use crate::features::zone::{ZONE, validate_zone};
 
 const PARTS: &[&str] = &["year", "month", "day", "hour", "minute", "day_of_week", "day_of_year", "is_weekend", "week", "quarter"];
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "date_parts",
     doc: "extracts date and time parts as `<column>_<part>`; Monday is 0",
-    takes: Takes::Keys(
-        &[COLUMNS, row("parts", Range::Words(PARTS), Unsaid::Needed, "the date parts to extract"), ZONE],
-        as_written,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row("parts", ParameterRange::AnyOf(PARTS), ParameterDefault::Required, "the date parts to extract"),
+            ZONE,
+        ],
+        store_unchanged,
     ),
-    same: &[],
-    plan: planned::<DateParts>,
+    aliases: &[],
+    plan: plan_arguments::<DateParts>,
 };
 
 #[derive(Deserialize)]
@@ -33,27 +37,27 @@ struct DateParts {
     zone: Option<String>,
 }
 
-impl Arguments for DateParts {
+impl StepArguments for DateParts {
     /// Accepts date and timestamp columns, including role columns. Rejects time-of-day parts for date columns.
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let is_time = |c: &Col| matches!(c.ty(), Some(Type::Date | Type::Timestamp));
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let is_time = |c: &FeatureColumn| matches!(c.ty(), Some(FeatureType::Date | FeatureType::Timestamp));
         let names = planner.select(&self.columns, is_time, is_time, "date and timestamp columns", true);
         if self.parts.is_empty() {
             planner.error("parts", "`parts` is empty", "for example [month, day_of_week]");
         }
-        let zone = zone(self.zone, planner);
+        let zone = validate_zone(self.zone, planner);
         let ops = stored::date_parts(&names, &self.parts, zone.as_deref());
         for op in &ops {
-            let Op::Part { column, part, output, .. } = op else { continue };
-            if part.needs_time() && planner.frame.get(column).and_then(Col::ty) == Some(Type::Date) {
+            let FeatureOp::Part { column, part, output, .. } = op else { continue };
+            if part.needs_time() && planner.frame.get(column).and_then(FeatureColumn::ty) == Some(FeatureType::Date) {
                 let message = format!("`{column}` is a date and has no {}", part.name());
                 planner.error("parts", message, "remove the part, or list only timestamp columns");
             }
-            planner.add(Col::plain(output, Type::Int(32)));
+            planner.add(FeatureColumn::plain(output, FeatureType::Int(32)));
         }
         for column in &names {
             planner.consume(column);
         }
-        vec![Planned::Ready(ops)]
+        vec![StepAction::Ready(ops)]
     }
 }

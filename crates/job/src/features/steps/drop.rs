@@ -1,32 +1,34 @@
 //! The `drop` step: removes columns.
 
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Columns, Planned, Step, Takes, as_written, planned};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{
+    COLUMNS, ColumnsArgs, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged,
+};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "drop",
     doc: "removes columns",
-    takes: Takes::Keys(&[COLUMNS], as_written),
-    same: &["remove"],
-    plan: planned::<Drop>,
+    syntax: StepSyntax::Keys(&[COLUMNS], store_unchanged),
+    aliases: &["remove"],
+    plan: plan_arguments::<DropArgs>,
 };
 
 #[derive(serde::Deserialize)]
 #[serde(transparent)]
-struct Drop(Columns);
+struct DropArgs(ColumnsArgs);
 
-impl Arguments for Drop {
+impl StepArguments for DropArgs {
     /// Accepts features, and columns that an earlier step has consumed.
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let names = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
         remove(planner, &names)
     }
 }
 
 /// Marks columns as removed for all later steps. This needs no row operations.
-pub fn remove(planner: &mut Planner<'_>, columns: &[String]) -> Vec<Planned> {
+pub fn remove(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<StepAction> {
     for name in columns {
-        let by = planner.place.clone();
+        let by = planner.step_path.clone();
         planner.note(name, format!("removed by {by}"));
         if let Some(col) = planner.frame.get_mut(name) {
             col.gone = Some(by);

@@ -5,63 +5,76 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{NAME, Range, Unsaid, row};
+use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::{Col, Kind};
-use crate::features::op::{Hashed, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
-use crate::features::types::Type;
+use crate::features::frame::{FeatureColumn, FeatureColumnKind};
+use crate::features::op::{FeatureOp, HashOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "hash",
     doc: "feature hashing: maps `column=value` strings to the buckets of one sparse column with signed MurmurHash3",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("size", Range::Whole(1, 1 << 24), Unsaid::Needed, "number of hash buckets; more buckets cause fewer collisions").same(&[
-                "n_features",
-                "num_features",
-                "buckets",
-                "num_buckets",
+            parameter_row(
+                "size",
+                ParameterRange::Integer(1, 1 << 24),
+                ParameterDefault::Required,
+                "number of hash buckets; more buckets cause fewer collisions",
+            )
+            .with_aliases(&["n_features", "num_features", "buckets", "num_buckets"]),
+            parameter_row("as", NAME, ParameterDefault::Fixed("hash"), "name of the new column").with_aliases(&[
+                "output",
+                "output_col",
+                "name",
             ]),
-            row("as", NAME, Unsaid::Is("hash"), "name of the new column").same(&["output", "output_col", "name"]),
         ],
-        kept,
+        normalize_arguments,
     ),
-    same: &["FeatureHasher"],
-    plan: planned::<Hash>,
+    aliases: &["FeatureHasher"],
+    plan: plan_arguments::<HashArgs>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Hash {
+struct HashArgs {
     columns: Vec<String>,
     size: u32,
     output: String,
 }
 
-fn kept(written: Written) -> Result<Value, Refusal> {
-    Ok(json!({"columns": written.get("columns"), "size": written.get("size"), "output": written.get("as")}))
+fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    Ok(json!({"columns": args.get("columns"), "size": args.get("size"), "output": args.get("as")}))
 }
 
-impl Arguments for Hash {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let Hash { columns, size, output } = self;
-        let columns = planner.categories_of(&columns, true);
+impl StepArguments for HashArgs {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let HashArgs { columns, size, output } = self;
+        let columns = planner.select_categorical(&columns, true);
         if size == 0 || size > 1 << 24 {
-            planner.error("size", format!("invalid number of hash buckets: {size}"), "use 1 to 16777216; a power of two distributes values best");
+            planner.error(
+                "size",
+                format!("invalid number of hash buckets: {size}"),
+                "use 1 to 16777216; a power of two distributes values best",
+            );
         }
         for name in &columns {
             planner.consume(name);
         }
-        let beside = planner.frame.get(&output).is_some_and(|c| !columns.contains(&c.name) || c.role.is_some());
-        if beside || output.is_empty() {
+        let name_taken = planner.frame.get(&output).is_some_and(|c| !columns.contains(&c.name) || c.role.is_some());
+        if name_taken || output.is_empty() {
             let message = format!("output column `{output}` already exists, or the name is empty");
             planner.error("output", message, "choose another name");
         } else {
-            planner.frame.put(Col { kind: Kind::Sparse(size), ..Col::plain(&output, Type::Text) });
+            planner
+                .frame
+                .put(FeatureColumn { kind: FeatureColumnKind::Sparse(size), ..FeatureColumn::plain(&output, FeatureType::Text) });
         }
-        vec![Planned::Ready(vec![Op::Hash(Hashed { columns, size, output })])]
+        vec![StepAction::Ready(vec![FeatureOp::Hash(HashOp { columns, size, output })])]
     }
 }

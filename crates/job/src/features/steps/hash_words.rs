@@ -2,56 +2,66 @@
 //! fitting.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Kind;
-use crate::features::op::Terms;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, Spoken};
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::TermIndex;
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
 
 /// Default number of hash buckets.
-const SIZE: u32 = 1 << 18;
+const DEFAULT_SIZE: u32 = 1 << 18;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "hash_words",
     doc: "counts the terms of a text in buckets chosen by MurmurHash3; needs no vocabulary and handles any number of terms",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
             LOWERCASE,
             PATTERN,
             STOP_WORDS,
             NGRAMS,
-            row("size", Range::Whole(1, 1 << 24), Unsaid::Is("262144"), "number of hash buckets; more buckets cause fewer collisions")
-                .same(&["n_features", "num_features", "buckets"]),
-            row(
+            parameter_row(
+                "size",
+                ParameterRange::Integer(1, 1 << 24),
+                ParameterDefault::Fixed("262144"),
+                "number of hash buckets; more buckets cause fewer collisions",
+            )
+            .with_aliases(&["n_features", "num_features", "buckets"]),
+            parameter_row(
                 "signed",
-                Range::Flag,
-                Unsaid::Is("true"),
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("true"),
                 "give half of the terms a negative sign, so that collisions cancel out on average",
             )
-            .same(&["alternate_sign"]),
-            row("binary", Range::Flag, Unsaid::Is("false"), "use 1 instead of the count for every non-empty bucket"),
-            row("norm", NORM, Unsaid::Is("none"), "the norm used to normalize each text's vector"),
+            .with_aliases(&["alternate_sign"]),
+            parameter_row(
+                "binary",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("false"),
+                "use 1 instead of the count for every non-empty bucket",
+            ),
+            parameter_row("norm", NORM, ParameterDefault::Fixed("none"), "the norm used to normalize each text's vector"),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["HashingVectorizer", "HashingTF"],
-    plan: planned::<HashWords>,
+    aliases: &["HashingVectorizer", "HashingTF"],
+    plan: plan_arguments::<HashWords>,
 };
 
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct HashWords(Spoken);
+struct HashWords(TextStepArgs);
 
-impl Arguments for HashWords {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let size = self.0.size.unwrap_or(SIZE);
-        let (columns, ops, _) = self.0.operations(planner, &Terms::Hashed { size, signed: self.0.signed });
+impl StepArguments for HashWords {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let size = self.0.size.unwrap_or(DEFAULT_SIZE);
+        let (columns, ops, _) = self.0.operations(planner, &TermIndex::Hashed { size, signed: self.0.signed });
         for name in &columns {
-            planner.encode(name, Kind::Sparse(size));
+            planner.encode(name, FeatureColumnKind::Sparse(size));
         }
-        vec![Planned::Ready(ops)]
+        vec![StepAction::Ready(ops)]
     }
 }

@@ -3,45 +3,58 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::facts::{Facts, NotFitted, Seen, Statistic};
-use crate::features::frame::{Col, Kind};
-use crate::features::op::{Fill, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
-use crate::features::types::{Type, float};
+use crate::features::frame::{FeatureColumn, FeatureColumnKind};
+use crate::features::op::{FeatureOp, FillOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::{DistinctValueCounts, FeatureFitError, FeatureStatistic, StepStatistics};
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
+use crate::features::types::{FeatureType, canonical_float};
 
 /// Maximum number of distinct values per column for the `most_frequent` strategy.
-const MOST_DISTINCT: u64 = 1_000_000;
+const MAX_DISTINCT_VALUES: u64 = 1_000_000;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "impute",
     doc: "replaces missing values (null and NaN)",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row(
+            parameter_row(
                 "strategy",
-                Range::Word(&["mean", "median", "most_frequent", "constant"]),
-                Unsaid::Is("mean"),
+                ParameterRange::OneOf(&["mean", "median", "most_frequent", "constant"]),
+                ParameterDefault::Fixed("mean"),
                 "how to choose the fill value; statistics are computed on the training rows",
             )
-            .same(&["method"]),
-            row("fill_value", Range::Scalar, Unsaid::Depends("none"), "the fill value for `strategy: constant`").same(&["value"]),
-            row("indicator", Range::Flag, Unsaid::Is("false"), "add a column `<column>_missing` that is 1 where the value was imputed")
-                .same(&["add_indicator"]),
+            .with_aliases(&["method"]),
+            parameter_row(
+                "fill_value",
+                ParameterRange::Scalar,
+                ParameterDefault::Depends("none"),
+                "the fill value for `strategy: constant`",
+            )
+            .with_aliases(&["value"]),
+            parameter_row(
+                "indicator",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("false"),
+                "add a column `<column>_missing` that is 1 where the value was imputed",
+            )
+            .with_aliases(&["add_indicator"]),
         ],
-        value_where_due,
+        validate_fill_value,
     ),
-    same: &["SimpleImputer", "Imputer", "fillna"],
-    plan: planned::<Impute>,
+    aliases: &["SimpleImputer", "Imputer", "fillna"],
+    plan: plan_arguments::<Impute>,
 };
 
 /// The method for choosing the fill value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Strategy {
+enum ImputeStrategy {
     /// Mean of the training rows.
     Mean,
     /// Exact median of the training rows. For an even count, this is the mean of the two middle values.
@@ -56,57 +69,63 @@ enum Strategy {
 #[serde(deny_unknown_fields)]
 struct Impute {
     columns: Vec<String>,
-    strategy: Strategy,
+    strategy: ImputeStrategy,
     #[serde(default)]
     fill_value: Option<Value>,
     #[serde(default)]
     indicator: bool,
 }
 
-fn value_where_due(written: Written) -> Result<Value, Refusal> {
-    let given = written.get("fill_value").is_some_and(|value| !value.is_null());
-    match (written.get("strategy").and_then(Value::as_str) == Some("constant"), given) {
+fn validate_fill_value(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let given = args.get("fill_value").is_some_and(|value| !value.is_null());
+    match (args.get("strategy").and_then(Value::as_str) == Some("constant"), given) {
         (true, false) => Err(("fill_value", "`strategy: constant` requires a fill value", "set `fill_value`")),
-        (false, true) => {
-            Err(("fill_value", "`fill_value` applies only to `strategy: constant`", "set `strategy: constant`, or remove `fill_value`"))
-        }
-        _ => Ok(Value::Object(written)),
+        (false, true) => Err((
+            "fill_value",
+            "`fill_value` applies only to `strategy: constant`",
+            "set `strategy: constant`, or remove `fill_value`",
+        )),
+        _ => Ok(Value::Object(args)),
     }
 }
 
-impl Arguments for Impute {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Impute {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let strategy = self.strategy;
-        let Some(given) = self.given(planner) else {
-            planner.broken = true;
+        let Some(constant) = self.constant_value(planner) else {
+            planner.schema_unknown = true;
             return Vec::new();
         };
         let value = self.fill_value.as_ref();
-        let averages = matches!(strategy, Strategy::Mean | Strategy::Median);
-        let fits = |c: &Col| c.ty().is_some_and(|ty| accepts(strategy, given.as_deref(), value, ty));
-        let wild = |c: &Col| fits(c) && !(averages && (c.categorical || c.ty() == Some(Type::Bool)));
-        let names = planner.select(&self.columns, wild, fits, takes(strategy, value), false);
+        let averages = matches!(strategy, ImputeStrategy::Mean | ImputeStrategy::Median);
+        let is_supported = |c: &FeatureColumn| c.ty().is_some_and(|ty| supports_type(strategy, constant.as_deref(), value, ty));
+        let matches_wildcard =
+            |c: &FeatureColumn| is_supported(c) && !(averages && (c.categorical || c.ty() == Some(FeatureType::Bool)));
+        let names =
+            planner.select(&self.columns, matches_wildcard, is_supported, describe_supported_types(strategy, value), false);
         let mut ops = Vec::new();
         for column in &names {
-            let Some(ty) = planner.frame.get(column).and_then(Col::ty) else { continue };
-            let data_type = filled_type(averages, given.as_deref(), ty);
-            planner.replace(column, Kind::Plain(data_type));
+            let Some(ty) = planner.frame.get(column).and_then(FeatureColumn::ty) else { continue };
+            let data_type = filled_type(averages, constant.as_deref(), ty);
+            planner.replace(column, FeatureColumnKind::Plain(data_type));
             if self.indicator {
                 let output = format!("{column}_missing");
-                planner.add(Col { indicator: true, ..Col::plain(&output, Type::Int(64)) });
-                ops.push(Op::Indicate { column: column.clone(), output });
+                planner.add(FeatureColumn { indicator: true, ..FeatureColumn::plain(&output, FeatureType::Int(64)) });
+                ops.push(FeatureOp::Indicate { column: column.clone(), output });
             }
-            ops.push(Op::Fill(Fill { column: column.clone(), value: given.clone().unwrap_or_default(), data_type }));
+            ops.push(FeatureOp::Fill(FillOp { column: column.clone(), value: constant.clone().unwrap_or_default(), data_type }));
         }
-        let (how, statistic) = match strategy {
-            Strategy::Constant => return vec![Planned::Ready(ops)],
-            Strategy::Mean => ("mean", Statistic::Moments),
-            Strategy::Median => ("median", Statistic::Quantiles(vec![0.5])),
-            Strategy::MostFrequent => ("most_frequent", Statistic::Values { limit: MOST_DISTINCT, advice: None }),
+        let (strategy_name, statistic) = match strategy {
+            ImputeStrategy::Constant => return vec![StepAction::Ready(ops)],
+            ImputeStrategy::Mean => ("mean", FeatureStatistic::Moments),
+            ImputeStrategy::Median => ("median", FeatureStatistic::Quantiles(vec![0.5])),
+            ImputeStrategy::MostFrequent => {
+                ("most_frequent", FeatureStatistic::Values { limit: MAX_DISTINCT_VALUES, advice: None })
+            }
         };
-        vec![Planned::learn(format!("impute ({how})"), statistic, names, ops, move |op, facts| {
-            if let Op::Fill(fill) = op {
-                fill.value = found(strategy, fill, facts)?;
+        vec![StepAction::fit_constants(format!("impute ({strategy_name})"), statistic, names, ops, move |op, facts| {
+            if let FeatureOp::Fill(fill) = op {
+                fill.value = fit_fill_value(strategy, fill, facts)?;
             }
             Ok(())
         })]
@@ -116,16 +135,16 @@ impl Arguments for Impute {
 impl Impute {
     /// Returns the constant fill value as a string. Returns `Some(None)` for the other strategies, and `None` after
     /// recording an error.
-    fn given(&self, planner: &mut Planner<'_>) -> Option<Option<String>> {
+    fn constant_value(&self, planner: &mut FeaturePlanner<'_>) -> Option<Option<String>> {
         let (message, hint) = match (self.strategy, &self.fill_value) {
-            (Strategy::Constant, Some(Value::Bool(v))) => return Some(Some(v.to_string())),
-            (Strategy::Constant, Some(Value::String(v))) => return Some(Some(v.clone())),
-            (Strategy::Constant, Some(Value::Number(v))) => {
-                let whole = v.as_i64().map(|i| i.to_string()).or_else(|| v.as_u64().map(|u| u.to_string()));
-                return Some(whole.or_else(|| v.as_f64().map(float)));
+            (ImputeStrategy::Constant, Some(Value::Bool(v))) => return Some(Some(v.to_string())),
+            (ImputeStrategy::Constant, Some(Value::String(v))) => return Some(Some(v.clone())),
+            (ImputeStrategy::Constant, Some(Value::Number(v))) => {
+                let integer = v.as_i64().map(|i| i.to_string()).or_else(|| v.as_u64().map(|u| u.to_string()));
+                return Some(integer.or_else(|| v.as_f64().map(canonical_float)));
             }
-            (Strategy::Constant, None) => ("`strategy: constant` requires a fill value", "fill_value: 0"),
-            (Strategy::Constant, Some(_)) => ("the fill value must be a number, a string or a boolean", "fill_value: 0"),
+            (ImputeStrategy::Constant, None) => ("`strategy: constant` requires a fill value", "fill_value: 0"),
+            (ImputeStrategy::Constant, Some(_)) => ("the fill value must be a number, a string or a boolean", "fill_value: 0"),
             (_, None) => return Some(None),
             (_, Some(_)) => ("`fill_value` applies only to `strategy: constant`", "strategy: constant"),
         };
@@ -134,20 +153,22 @@ impl Impute {
     }
 }
 
-fn accepts(strategy: Strategy, given: Option<&str>, value: Option<&Value>, ty: Type) -> bool {
-    match (strategy, given, value) {
-        (Strategy::Mean | Strategy::Median, _, _) => ty.is_numeric_feature(),
-        (Strategy::MostFrequent, _, _) => true,
+fn supports_type(strategy: ImputeStrategy, constant: Option<&str>, value: Option<&Value>, ty: FeatureType) -> bool {
+    match (strategy, constant, value) {
+        (ImputeStrategy::Mean | ImputeStrategy::Median, _, _) => ty.is_numeric_feature(),
+        (ImputeStrategy::MostFrequent, _, _) => true,
         (_, _, Some(Value::Number(_))) => ty.is_number(),
-        (_, _, Some(Value::Bool(_))) => ty == Type::Bool,
-        (_, Some(text), _) => ty == Type::Text || (matches!(ty, Type::Date | Type::Timestamp) && ty.holds(text)),
+        (_, _, Some(Value::Bool(_))) => ty == FeatureType::Bool,
+        (_, Some(text), _) => {
+            ty == FeatureType::Text || (matches!(ty, FeatureType::Date | FeatureType::Timestamp) && ty.can_represent(text))
+        }
         _ => false,
     }
 }
 
-fn takes(strategy: Strategy, value: Option<&Value>) -> &'static str {
+fn describe_supported_types(strategy: ImputeStrategy, value: Option<&Value>) -> &'static str {
     match (strategy, value) {
-        (Strategy::Mean | Strategy::Median, _) | (_, Some(Value::Number(_))) => "numeric columns",
+        (ImputeStrategy::Mean | ImputeStrategy::Median, _) | (_, Some(Value::Number(_))) => "numeric columns",
         (_, Some(Value::Bool(_))) => "boolean columns",
         (_, Some(_)) => "string columns, or date and timestamp columns if the fill value is a date or timestamp",
         _ => "columns that are not encoded yet",
@@ -156,23 +177,23 @@ fn takes(strategy: Strategy, value: Option<&Value>) -> &'static str {
 
 /// Returns the column's type after imputation. Means and medians are floats. Other fill values preserve the type if it
 /// can represent them.
-fn filled_type(averages: bool, given: Option<&str>, ty: Type) -> Type {
-    let keeps = !averages && !matches!(ty, Type::Decimal(..)) && given.is_none_or(|text| ty.holds(text));
-    if keeps { ty } else { Type::Float64 }
+fn filled_type(averages: bool, constant: Option<&str>, ty: FeatureType) -> FeatureType {
+    let keeps = !averages && !matches!(ty, FeatureType::Decimal(..)) && constant.is_none_or(|text| ty.can_represent(text));
+    if keeps { ty } else { FeatureType::Float64 }
 }
 
 /// Computes the fill value from the statistics of the training rows.
-fn found(strategy: Strategy, fill: &Fill, facts: &Facts<'_>) -> Result<String, NotFitted> {
+fn fit_fill_value(strategy: ImputeStrategy, fill: &FillOp, facts: &StepStatistics<'_>) -> Result<String, FeatureFitError> {
     match strategy {
-        Strategy::Mean => Ok(float(facts.moments(&fill.column)?.mean)),
-        Strategy::Median => Ok(float(facts.quantiles(&fill.column)?[0])),
-        Strategy::MostFrequent | Strategy::Constant => Ok(most_frequent(facts.values(&fill.column)?, fill.data_type)),
+        ImputeStrategy::Mean => Ok(canonical_float(facts.moments(&fill.column)?.mean)),
+        ImputeStrategy::Median => Ok(canonical_float(facts.quantiles(&fill.column)?[0])),
+        ImputeStrategy::MostFrequent | ImputeStrategy::Constant => Ok(most_frequent(facts.values(&fill.column)?, fill.data_type)),
     }
 }
 
 /// Returns the most frequent value. Ties go to the smallest value, compared numerically for numeric columns and
 /// bytewise otherwise.
-fn most_frequent(seen: &Seen, ty: Type) -> String {
+fn most_frequent(seen: &DistinctValueCounts, ty: FeatureType) -> String {
     let top = seen.values.iter().map(|(_, n)| *n).max().unwrap_or_default();
     let tied = seen.values.iter().filter(|(_, n)| *n == top).map(|(v, _)| v);
     let best = if ty.is_integer() {

@@ -2,18 +2,29 @@
 //! `PolynomialFeatures(interaction_only=True)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
 use super::polynomial;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "interaction",
     doc: "adds interaction features: products of distinct columns, named `<one>_x_<other>`",
-    takes: Takes::Keys(&[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "maximum number of columns in a product")], as_written),
-    same: &["cross"],
-    plan: planned::<Interaction>,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row(
+                "degree",
+                ParameterRange::Integer(2, 5),
+                ParameterDefault::Fixed("2"),
+                "maximum number of columns in a product",
+            ),
+        ],
+        store_unchanged,
+    ),
+    aliases: &["cross"],
+    plan: plan_arguments::<Interaction>,
 };
 
 #[derive(Deserialize)]
@@ -23,8 +34,8 @@ struct Interaction {
     degree: u32,
 }
 
-impl Arguments for Interaction {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Interaction {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         polynomial::plan(planner, &self.columns, self.degree, 1)
     }
 }

@@ -1,23 +1,25 @@
 //! The `keep` step: removes all features except the given columns.
 
 use super::drop::remove;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Columns, Planned, Step, Takes, as_written, planned};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{
+    COLUMNS, ColumnsArgs, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged,
+};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "keep",
     doc: "keeps these features and removes all others",
-    takes: Takes::Keys(&[COLUMNS], as_written),
-    same: &["VectorSlicer", "select_columns"],
-    plan: planned::<Keep>,
+    syntax: StepSyntax::Keys(&[COLUMNS], store_unchanged),
+    aliases: &["VectorSlicer", "select_columns"],
+    plan: plan_arguments::<Keep>,
 };
 
 #[derive(serde::Deserialize)]
 #[serde(transparent)]
-struct Keep(Columns);
+struct Keep(ColumnsArgs);
 
-impl Arguments for Keep {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Keep {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let kept = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
         let others: Vec<String> = planner.frame.features().filter(|c| !kept.contains(&c.name)).map(|c| c.name.clone()).collect();
         remove(planner, &others)

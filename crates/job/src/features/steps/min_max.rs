@@ -2,28 +2,35 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::plan::Planner;
+use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
 
-const ENDS: Range =
-    Range::Other("two numbers", r#"{"type": "array", "items": {"type": "number"}, "minItems": 2, "maxItems": 2}"#);
+const OUTPUT_RANGE: ParameterRange =
+    ParameterRange::Other("two numbers", r#"{"type": "array", "items": {"type": "number"}, "minItems": 2, "maxItems": 2}"#);
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "min_max",
     doc: "scales to a range, by default as (x − min) / (max − min) with the minimum and maximum of the training rows",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("range", ENDS, Unsaid::Is("[0, 1]"), "the output values for the minimum and the maximum")
-                .same(&["feature_range"]),
+            parameter_row(
+                "range",
+                OUTPUT_RANGE,
+                ParameterDefault::Fixed("[0, 1]"),
+                "the output values for the minimum and the maximum",
+            )
+            .with_aliases(&["feature_range"]),
         ],
-        ascending,
+        validate_range,
     ),
-    same: &["MinMaxScaler"],
-    plan: planned::<MinMax>,
+    aliases: &["MinMaxScaler"],
+    plan: plan_arguments::<MinMax>,
 };
 
 #[derive(Deserialize)]
@@ -38,18 +45,18 @@ fn unit() -> [f64; 2] {
     [0.0, 1.0]
 }
 
-fn ascending(written: Written) -> Result<Value, Refusal> {
-    let ends = written.get("range").and_then(|range| serde_json::from_value::<[f64; 2]>(range.clone()).ok());
+fn validate_range(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let ends = args.get("range").and_then(|range| serde_json::from_value::<[f64; 2]>(range.clone()).ok());
     match ends {
-        Some([low, high]) if low < high => Ok(Value::Object(written)),
+        Some([low, high]) if low < high => Ok(Value::Object(args)),
         _ => Err(("range", "`range` must be two numbers in increasing order", "for example `range: [-1, 1]`")),
     }
 }
 
-impl Arguments for MinMax {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for MinMax {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let [low, high] = self.range;
-        scaling::by_moments(planner, "min_max", &self.columns, move |m| {
+        scaling::plan_from_moments(planner, "min_max", &self.columns, move |m| {
             let scale = (high - low) / (m.max - m.min);
             (if low == 0.0 { m.min } else { m.min - low / scale }, scale)
         })

@@ -34,10 +34,10 @@ mod tf_idf;
 mod woe;
 mod word2vec;
 
-use super::step::Step;
+use super::step::StepDefinition;
 
 /// All steps.
-pub const STEPS: &[Step] = &[
+pub const STEPS: &[StepDefinition] = &[
     sql::STEP,
     impute::STEP,
     standardize::STEP,

@@ -1,38 +1,41 @@
 //! The `normalize` step: scales each row to unit norm, like `Normalizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Kind;
-use crate::features::op::{Norm, Op, Unit};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{FeatureOp, NormalizeOp, VectorNorm};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "normalize",
     doc: "treats the columns of each row as a vector and scales it to unit norm",
-    takes: Takes::Keys(
-        &[COLUMNS, row("norm", Range::Word(&["l1", "l2", "max"]), Unsaid::Is("l2"), "the norm to use")],
-        as_written,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row("norm", ParameterRange::OneOf(&["l1", "l2", "max"]), ParameterDefault::Fixed("l2"), "the norm to use"),
+        ],
+        store_unchanged,
     ),
-    same: &["Normalizer"],
-    plan: planned::<Normalize>,
+    aliases: &["Normalizer"],
+    plan: plan_arguments::<Normalize>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Normalize {
     columns: Vec<String>,
-    norm: Norm,
+    norm: VectorNorm,
 }
 
-impl Arguments for Normalize {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let columns = planner.numbers(&self.columns);
+impl StepArguments for Normalize {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let columns = planner.select_numeric(&self.columns);
         for name in &columns {
-            planner.replace(name, Kind::Plain(Type::Float64));
+            planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
-        vec![Planned::Ready(vec![Op::Unit(Unit { columns, norm: self.norm })])]
+        vec![StepAction::Ready(vec![FeatureOp::Unit(NormalizeOp { columns, norm: self.norm })])]
     }
 }

@@ -2,38 +2,46 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Op, Slots, Unknown};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{FeatureOp, OneHotOp, UnknownCategoryPolicy};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
 
 /// Maximum number of categories per column. Columns with more should use the `hash` step.
-pub const MOST_CATEGORIES: u64 = 100_000;
+pub const MAX_CATEGORIES: u64 = 100_000;
 
 /// Hint for a native categorical feature with too many categories. Tree models do not support hashed columns.
-const FEWER_CATEGORIES: &str = "drop it (columns.ignore), or merge rare categories in `prepare`, as in CASE WHEN count(*) OVER (PARTITION BY c) < 100 THEN 'rare' ELSE c END; tree models do not support hashed columns";
+const TOO_MANY_CATEGORIES_HINT: &str = "drop it (columns.ignore), or merge rare categories in `prepare`, as in CASE WHEN count(*) OVER (PARTITION BY c) < \
+     100 THEN 'rare' ELSE c END; tree models do not support hashed columns";
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "one_hot",
     doc: "creates one indicator feature for each category seen in training",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("drop", Range::Word(&["first"]), Unsaid::Depends("none"), "drop the first category"),
-            row(
+            parameter_row(
+                "drop",
+                ParameterRange::OneOf(&["first"]),
+                ParameterDefault::Depends("none"),
+                "drop the first category",
+            ),
+            parameter_row(
                 "unknown",
-                Range::Word(&["zero", "error"]),
-                Unsaid::Is("zero"),
+                ParameterRange::OneOf(&["zero", "error"]),
+                ParameterDefault::Fixed("zero"),
                 "how to handle a category not seen in training: encode it as all zeros, or fail",
             ),
         ],
-        kept,
+        normalize_arguments,
     ),
-    same: &["OneHotEncoder", "onehot", "get_dummies", "dummy"],
-    plan: planned::<OneHot>,
+    aliases: &["OneHotEncoder", "onehot", "get_dummies", "dummy"],
+    plan: plan_arguments::<OneHot>,
 };
 
 #[derive(Deserialize)]
@@ -43,35 +51,42 @@ struct OneHot {
     #[serde(default)]
     drop_first: bool,
     #[serde(default)]
-    unknown: Unknown,
+    unknown: UnknownCategoryPolicy,
 }
 
-fn kept(written: Written) -> Result<Value, Refusal> {
-    let drop_first = written.get("drop").is_some_and(|drop| !drop.is_null());
-    Ok(json!({"columns": written.get("columns"), "drop_first": drop_first, "unknown": written.get("unknown")}))
+fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let drop_first = args.get("drop").is_some_and(|drop| !drop.is_null());
+    Ok(json!({"columns": args.get("columns"), "drop_first": drop_first, "unknown": args.get("unknown")}))
 }
 
-impl Arguments for OneHot {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let names = planner.categories_of(&self.columns, false);
+impl StepArguments for OneHot {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let names = planner.select_categorical(&self.columns, false);
         for name in &names {
-            planner.encode(name, Kind::Slots);
+            planner.encode(name, FeatureColumnKind::Slots);
         }
-        vec![slots("one_hot", names, None, self.drop_first, self.unknown)]
+        vec![plan_one_hot("one_hot", names, None, self.drop_first, self.unknown)]
     }
 }
 
 /// Plans the encoding of native categorical features. A category not seen in training is treated as a missing value.
-pub fn as_learnt(label: &str, columns: Vec<String>) -> Planned {
-    slots(label, columns, Some(FEWER_CATEGORIES), false, Unknown::Zero)
+pub fn plan_native_categories(label: &str, columns: Vec<String>) -> StepAction {
+    plan_one_hot(label, columns, Some(TOO_MANY_CATEGORIES_HINT), false, UnknownCategoryPolicy::Zero)
 }
 
-fn slots(label: &str, columns: Vec<String>, advice: Option<&'static str>, drop_first: bool, unknown: Unknown) -> Planned {
-    let blank = |column: &String| Op::Slots(Slots { column: column.clone(), names: Vec::new(), dropped: None, unknown });
-    let ops = columns.iter().map(blank).collect();
-    let statistic = Statistic::Values { limit: MOST_CATEGORIES, advice };
-    Planned::learn(label, statistic, columns, ops, move |op, facts| {
-        if let Op::Slots(slots) = op {
+fn plan_one_hot(
+    label: &str,
+    columns: Vec<String>,
+    advice: Option<&'static str>,
+    drop_first: bool,
+    unknown: UnknownCategoryPolicy,
+) -> StepAction {
+    let unfitted =
+        |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+    let ops = columns.iter().map(unfitted).collect();
+    let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, advice };
+    StepAction::fit_constants(label, statistic, columns, ops, move |op, facts| {
+        if let FeatureOp::Slots(slots) = op {
             slots.names = facts.values(&slots.column)?.values.iter().map(|(value, _)| value.clone()).collect();
             slots.names.sort_unstable();
             slots.dropped = drop_first.then(|| slots.names.remove(0));

@@ -1,31 +1,47 @@
 //! The `pca` step: principal component analysis, like scikit-learn's `PCA`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{NAME, Range, Unsaid, row};
-use sheaf_learn::statistics::covariance::MOST_COLUMNS;
+use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::statistics::covariance::MAX_COVARIANCE_COLUMNS;
 
-use crate::features::facts::Statistic;
-use crate::features::frame::Col;
-use crate::features::op::{Op, Project};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumn;
+use crate::features::op::{FeatureOp, ProjectionOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "pca",
     doc: "principal component analysis: replaces the columns with their projections onto the directions of greatest variance",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("components", Range::Whole(1, MOST_COLUMNS as u64), Unsaid::Needed, "number of components")
-                .same(&["k", "n_components"]),
-            row("whiten", Range::Flag, Unsaid::Is("false"), "scale each component to unit variance"),
-            row("as", NAME, Unsaid::Is("pca"), "prefix of the output columns, which end in _1, _2 and so on").same(&["output", "output_col"]),
+            parameter_row(
+                "components",
+                ParameterRange::Integer(1, MAX_COVARIANCE_COLUMNS as u64),
+                ParameterDefault::Required,
+                "number of components",
+            )
+            .with_aliases(&["k", "n_components"]),
+            parameter_row(
+                "whiten",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("false"),
+                "scale each component to unit variance",
+            ),
+            parameter_row(
+                "as",
+                NAME,
+                ParameterDefault::Fixed("pca"),
+                "prefix of the output columns, which end in _1, _2 and so on",
+            )
+            .with_aliases(&["output", "output_col"]),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["PCA"],
-    plan: planned::<Pca>,
+    aliases: &["PCA"],
+    plan: plan_arguments::<Pca>,
 };
 
 #[derive(Deserialize)]
@@ -37,27 +53,31 @@ struct Pca {
     r#as: String,
 }
 
-impl Arguments for Pca {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Pca {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Pca { columns, components, whiten, r#as: name } = self;
-        let names = planner.numbers(&columns);
+        let names = planner.select_numeric(&columns);
         if components > names.len() && !names.is_empty() {
             let message = format!("cannot compute {components} components from {} columns", names.len());
             planner.error("components", message, "`components` must not exceed the number of columns");
         }
-        if names.len() > MOST_COLUMNS {
-            planner.error("columns", format!("too many columns: {}", names.len()), format!("the maximum is {MOST_COLUMNS}"));
+        if names.len() > MAX_COVARIANCE_COLUMNS {
+            planner.error(
+                "columns",
+                format!("too many columns: {}", names.len()),
+                format!("the maximum is {MAX_COVARIANCE_COLUMNS}"),
+            );
         }
         for column in &names {
             planner.consume(column);
         }
         let outputs: Vec<(String, Vec<f64>)> = (1..=components).map(|i| (format!("{name}_{i}"), Vec::new())).collect();
         for (output, _) in &outputs {
-            planner.add(Col::plain(output, Type::Float64));
+            planner.add(FeatureColumn::plain(output, FeatureType::Float64));
         }
-        let op = Op::Project(Project { columns: names.clone(), means: Vec::new(), outputs });
-        vec![Planned::learn("pca", Statistic::Covariance, names, vec![op], move |op, facts| {
-            if let Op::Project(project) = op {
+        let op = FeatureOp::Project(ProjectionOp { columns: names.clone(), means: Vec::new(), outputs });
+        vec![StepAction::fit_constants("pca", FeatureStatistic::Covariance, names, vec![op], move |op, facts| {
+            if let FeatureOp::Project(project) = op {
                 let (means, components) = facts.components(&project.columns)?;
                 project.means = means;
                 for ((_, factors), (variance, vector)) in project.outputs.iter_mut().zip(components) {

@@ -2,26 +2,34 @@
 //! `PolynomialFeatures(include_bias=False)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Col;
-use crate::features::op::{Op, Product};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumn;
+use crate::features::op::{FeatureOp, ProductOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
 /// Maximum number of output columns per step.
-const MOST: usize = 20_000;
+const MAX_PRODUCTS: usize = 20_000;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "polynomial",
     doc: "adds powers and products of the columns, named `<one>_pow2` and `<one>_x_<other>`",
-    takes: Takes::Keys(
-        &[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "maximum total degree of a product")],
-        as_written,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row(
+                "degree",
+                ParameterRange::Integer(2, 5),
+                ParameterDefault::Fixed("2"),
+                "maximum total degree of a product",
+            ),
+        ],
+        store_unchanged,
     ),
-    same: &["PolynomialFeatures", "PolynomialExpansion"],
-    plan: planned::<Polynomial>,
+    aliases: &["PolynomialFeatures", "PolynomialExpansion"],
+    plan: plan_arguments::<Polynomial>,
 };
 
 #[derive(Deserialize)]
@@ -31,42 +39,42 @@ struct Polynomial {
     degree: u32,
 }
 
-impl Arguments for Polynomial {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Polynomial {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         plan(planner, &self.columns, self.degree, self.degree)
     }
 }
 
 /// Plans all products with a total degree from 2 to `degree` in which no exponent exceeds `max_exponent`.
-pub fn plan(planner: &mut Planner<'_>, columns: &[String], degree: u32, most: u32) -> Vec<Planned> {
-    let names = planner.numbers(columns);
+pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], degree: u32, max_exponent: u32) -> Vec<StepAction> {
+    let names = planner.select_numeric(columns);
     let mut products: Vec<Vec<(String, u32)>> = vec![Vec::new()];
     // Extend each product built so far with every allowed power of the next column.
     for name in &names {
         let so_far = products.len();
         for at in 0..so_far {
             let used: u32 = products[at].iter().map(|(_, exponent)| exponent).sum();
-            for exponent in 1..=most.min(degree - used) {
+            for exponent in 1..=max_exponent.min(degree - used) {
                 let mut longer = products[at].clone();
                 longer.push((name.clone(), exponent));
                 products.push(longer);
             }
         }
-        if products.len() > MOST {
-            let message = format!("{} columns have more than {MOST} products of degree {degree}", names.len());
+        if products.len() > MAX_PRODUCTS {
+            let message = format!("{} columns have more than {MAX_PRODUCTS} products of degree {degree}", names.len());
             planner.error("columns", message, "use fewer columns or a lower degree");
             return Vec::new();
         }
     }
     products.retain(|factors| factors.iter().map(|(_, exponent)| exponent).sum::<u32>() > 1);
     let ops = products.into_iter().map(|factors| {
-        let output = factors.iter().map(power).collect::<Vec<_>>().join("_x_");
-        planner.add(Col::plain(&output, Type::Float64));
-        Op::Product(Product { output, factors })
+        let output = factors.iter().map(factor_name).collect::<Vec<_>>().join("_x_");
+        planner.add(FeatureColumn::plain(&output, FeatureType::Float64));
+        FeatureOp::Product(ProductOp { output, factors })
     });
-    vec![Planned::Ready(ops.collect())]
+    vec![StepAction::Ready(ops.collect())]
 }
 
-fn power((column, exponent): &(String, u32)) -> String {
+fn factor_name((column, exponent): &(String, u32)) -> String {
     if *exponent == 1 { column.clone() } else { format!("{column}_pow{exponent}") }
 }

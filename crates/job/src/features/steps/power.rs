@@ -2,60 +2,65 @@
 //! `PowerTransformer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
-use sheaf_learn::statistics::power::Family;
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::statistics::power::PowerTransformFamily;
 
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Affine, Op, Power};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{AffineOp, FeatureOp, PowerTransformOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "power",
     doc: "applies a power transform that makes the data more Gaussian, then standardizes it by default",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row(
+            parameter_row(
                 "method",
-                Range::Word(&["yeo-johnson", "box-cox"]),
-                Unsaid::Is("yeo-johnson"),
+                ParameterRange::OneOf(&["yeo-johnson", "box-cox"]),
+                ParameterDefault::Fixed("yeo-johnson"),
                 "yeo-johnson accepts any value; box-cox requires positive values",
             ),
-            row("standardize", Range::Flag, Unsaid::Is("true"), "standardize the result to mean 0 and variance 1"),
+            parameter_row(
+                "standardize",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("true"),
+                "standardize the result to mean 0 and variance 1",
+            ),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["PowerTransformer", "power_transform", "yeo_johnson", "box_cox"],
-    plan: planned::<PowerStep>,
+    aliases: &["PowerTransformer", "power_transform", "yeo_johnson", "box_cox"],
+    plan: plan_arguments::<PowerStep>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PowerStep {
     columns: Vec<String>,
-    method: Family,
+    method: PowerTransformFamily,
     standardize: bool,
 }
 
-impl Arguments for PowerStep {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for PowerStep {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let PowerStep { columns, method, standardize } = self;
-        let names = planner.numbers(&columns);
+        let names = planner.select_numeric(&columns);
         for name in &names {
-            planner.replace(name, Kind::Plain(Type::Float64));
+            planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
         let ops = |name: &String| {
-            let power = Op::Power(Power { column: name.clone(), family: method, lambda: 1.0, origin: None });
-            let scaled = standardize.then(|| Op::Affine(Affine { column: name.clone(), shift: 0.0, scale: 1.0 }));
+            let power = FeatureOp::Power(PowerTransformOp { column: name.clone(), family: method, lambda: 1.0, origin: None });
+            let scaled = standardize.then(|| FeatureOp::Affine(AffineOp { column: name.clone(), shift: 0.0, scale: 1.0 }));
             std::iter::once(power).chain(scaled)
         };
         let ops = names.iter().flat_map(ops).collect();
-        vec![Planned::learn("power", Statistic::Power(method), names, ops, move |op, facts| {
+        vec![StepAction::fit_constants("power", FeatureStatistic::Power(method), names, ops, move |op, facts| {
             match op {
-                Op::Power(power) => {
+                FeatureOp::Power(power) => {
                     let found = facts.power(&power.column)?;
                     // Standardizing cancels the origin. Otherwise the origin affects the output, so it is used only if
                     // needed.
@@ -70,11 +75,11 @@ impl Arguments for PowerStep {
                         facts.warn(&power.column, &warning);
                     }
                 }
-                Op::Affine(affine) => {
+                FeatureOp::Affine(affine) => {
                     let found = facts.power(&affine.column)?;
                     affine.shift = found.mean;
                     affine.scale = if found.variance > 0.0 { 1.0 / found.variance.sqrt() } else { 0.0 };
-                    facts.finite(&affine.column, &[affine.shift, affine.scale])?;
+                    facts.ensure_finite(&affine.column, &[affine.shift, affine.scale])?;
                 }
                 _ => {}
             }

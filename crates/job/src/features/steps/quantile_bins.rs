@@ -2,33 +2,36 @@
 //! `strategy='quantile'`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
 use super::bucketize;
-use crate::features::facts::Statistic;
-use crate::features::op::{Bins, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::op::{BinningOp, FeatureOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
 /// Bins that are no wider than this are merged, as in scikit-learn.
-const CLOSEST: f64 = 1e-8;
+const MIN_BIN_WIDTH: f64 = 1e-8;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "quantile_bins",
-    doc: "replaces each value with the index of its quantile bin. Edges are interpolated as in pandas `qcut`; Spark's `QuantileDiscretizer` uses observed values, so bins can differ",
-    takes: Takes::Keys(
+    doc: "replaces each value with the index of its quantile bin. Edges are interpolated as in pandas `qcut`; Spark's \
+         `QuantileDiscretizer` uses observed values, so bins can differ",
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("bins", Range::Whole(2, 1000), Unsaid::Is("5"), "number of bins; repeated values can result in fewer").same(&[
-                "n_bins",
-                "num_buckets",
-                "q",
-            ]),
+            parameter_row(
+                "bins",
+                ParameterRange::Integer(2, 1000),
+                ParameterDefault::Fixed("5"),
+                "number of bins; repeated values can result in fewer",
+            )
+            .with_aliases(&["n_bins", "num_buckets", "q"]),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["KBinsDiscretizer", "QuantileDiscretizer", "qcut"],
-    plan: planned::<QuantileBins>,
+    aliases: &["KBinsDiscretizer", "QuantileDiscretizer", "qcut"],
+    plan: plan_arguments::<QuantileBins>,
 };
 
 #[derive(Deserialize)]
@@ -38,15 +41,16 @@ struct QuantileBins {
     bins: u32,
 }
 
-impl Arguments for QuantileBins {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let names = bucketize::binned(planner, &self.columns);
-        let ops = names.iter().map(|column| Op::Bins(Bins { column: column.clone(), edges: Vec::new() })).collect();
+impl StepArguments for QuantileBins {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let names = bucketize::select_for_binning(planner, &self.columns);
+        let ops = names.iter().map(|column| FeatureOp::Bins(BinningOp { column: column.clone(), edges: Vec::new() })).collect();
         let probabilities = (0..=self.bins).map(|at| f64::from(at) / f64::from(self.bins)).collect();
-        vec![Planned::learn("quantile_bins", Statistic::Quantiles(probabilities), names, ops, |op, facts| {
-            if let Op::Bins(bins) = op {
+        vec![StepAction::fit_constants("quantile_bins", FeatureStatistic::Quantiles(probabilities), names, ops, |op, facts| {
+            if let FeatureOp::Bins(bins) = op {
                 let all = facts.quantiles(&bins.column)?;
-                let mut edges: Vec<f64> = all.windows(2).filter(|two| two[1] - two[0] > CLOSEST).map(|two| two[1]).collect();
+                let mut edges: Vec<f64> =
+                    all.windows(2).filter(|two| two[1] - two[0] > MIN_BIN_WIDTH).map(|two| two[1]).collect();
                 // The last edge is the maximum, which belongs in the last bin.
                 edges.pop();
                 bins.edges = edges;

@@ -2,29 +2,41 @@
 //! `QuantileTransformer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::facts::Statistic;
-use crate::features::frame::Kind;
-use crate::features::op::{Op, Quantiles};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::{FeatureOp, QuantileTransformOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "quantile_transform",
-    doc: "maps values to a uniform or normal distribution using quantiles of the training rows, which reduces the effect of outliers",
-    takes: Takes::Keys(
+    doc: "maps values to a uniform or normal distribution using quantiles of the training rows, which reduces the effect \
+         of outliers",
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("quantiles", Range::Whole(2, 10_000), Unsaid::Is("1000"), "number of quantiles to compute").same(&["n_quantiles"]),
-            row("output", Range::Word(&["uniform", "normal"]), Unsaid::Is("uniform"), "output distribution: uniform from 0 to 1, or normal from −5.2 to 5.2")
-                .same(&["output_distribution"]),
+            parameter_row(
+                "quantiles",
+                ParameterRange::Integer(2, 10_000),
+                ParameterDefault::Fixed("1000"),
+                "number of quantiles to compute",
+            )
+            .with_aliases(&["n_quantiles"]),
+            parameter_row(
+                "output",
+                ParameterRange::OneOf(&["uniform", "normal"]),
+                ParameterDefault::Fixed("uniform"),
+                "output distribution: uniform from 0 to 1, or normal from −5.2 to 5.2",
+            )
+            .with_aliases(&["output_distribution"]),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["QuantileTransformer"],
-    plan: planned::<QuantileTransform>,
+    aliases: &["QuantileTransformer"],
+    plan: plan_arguments::<QuantileTransform>,
 };
 
 #[derive(Deserialize)]
@@ -35,22 +47,29 @@ struct QuantileTransform {
     output: String,
 }
 
-impl Arguments for QuantileTransform {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let names = planner.numbers(&self.columns);
+impl StepArguments for QuantileTransform {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let names = planner.select_numeric(&self.columns);
         for name in &names {
-            planner.replace(name, Kind::Plain(Type::Float64));
+            planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
         let normal = self.output == "normal";
-        let blank = |column: &String| Op::Quantiles(Quantiles { column: column.clone(), edges: Vec::new(), normal });
-        let ops = names.iter().map(blank).collect();
+        let unfitted =
+            |column: &String| FeatureOp::Quantiles(QuantileTransformOp { column: column.clone(), edges: Vec::new(), normal });
+        let ops = names.iter().map(unfitted).collect();
         let last = f64::from(self.quantiles - 1);
         let probabilities = (0..self.quantiles).map(|i| f64::from(i) / last).collect();
-        vec![Planned::learn("quantile_transform", Statistic::Quantiles(probabilities), names, ops, |op, facts| {
-            if let Op::Quantiles(quantiles) = op {
-                quantiles.edges = facts.quantiles(&quantiles.column)?;
-            }
-            Ok(())
-        })]
+        vec![StepAction::fit_constants(
+            "quantile_transform",
+            FeatureStatistic::Quantiles(probabilities),
+            names,
+            ops,
+            |op, facts| {
+                if let FeatureOp::Quantiles(quantiles) = op {
+                    quantiles.edges = facts.quantiles(&quantiles.column)?;
+                }
+                Ok(())
+            },
+        )]
     }
 }

@@ -5,11 +5,17 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use crate::JobError;
-use crate::features::op::Op;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, Planned, Step, Takes, planned};
+use crate::features::op::FeatureOp;
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
 
-pub const STEP: Step = Step { name: "rename", doc: "renames columns", takes: Takes::Names, same: &[], plan: planned::<Rename> };
+pub const STEP: StepDefinition = StepDefinition {
+    name: "rename",
+    doc: "renames columns",
+    syntax: StepSyntax::Renames,
+    aliases: &[],
+    plan: plan_arguments::<Rename>,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -17,18 +23,21 @@ struct Rename {
     names: Vec<(String, String)>,
 }
 
-impl Arguments for Rename {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Rename {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let names = self.names;
         let mut moved: Vec<(usize, String)> = Vec::new();
         let mut taken = BTreeSet::new();
         for (old, new) in &names {
-            let place = format!("{}.{old}", planner.place);
-            if !planner.check(&place, old, |_| true, "feature columns", false) {
+            let place = format!("{}.{old}", planner.step_path);
+            if !planner.validate_column(&place, old, |_| true, "feature columns", false) {
                 continue;
             }
             if new.is_empty() || !taken.insert(new.as_str()) {
-                planner.errors.push(JobError::at(&place, format!("invalid new name `{new}`: it must not be empty or be used for two columns")));
+                planner.errors.push(JobError::at(
+                    &place,
+                    format!("invalid new name `{new}`: it must not be empty or be used for two columns"),
+                ));
             } else if planner.frame.get(new).is_some() && !names.iter().any(|(o, _)| o == new) {
                 let error = JobError::at(&place, format!("column `{new}` already exists"));
                 planner.errors.push(error.hint("drop it first, or choose another name"));
@@ -37,10 +46,10 @@ impl Arguments for Rename {
             }
         }
         for (at, new) in moved {
-            let words = format!("renamed to `{new}` by {}", planner.place);
+            let description = format!("renamed to `{new}` by {}", planner.step_path);
             let old = std::mem::replace(&mut planner.frame.cols[at].name, new);
-            planner.note(&old, words);
+            planner.note(&old, description);
         }
-        vec![Planned::Ready(vec![Op::Rename(names)])]
+        vec![StepAction::Ready(vec![FeatureOp::Rename(names)])]
     }
 }

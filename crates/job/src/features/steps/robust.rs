@@ -2,32 +2,41 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::facts::Statistic;
-use crate::features::plan::Planner;
+use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
-use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{
+    ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
+};
 
-const TWO: Range = Range::Other(
+const QUANTILE_PAIR: ParameterRange = ParameterRange::Other(
     "two numbers from 0 to 1",
     r#"{"type": "array", "items": {"type": "number", "minimum": 0, "maximum": 1}, "minItems": 2, "maxItems": 2}"#,
 );
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "robust",
     doc: "(x − median) / quantile range of the training rows, which is robust to outliers",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("quantiles", TWO, Unsaid::Is("[0.25, 0.75]"), "the lower and upper quantile of the range"),
-            row("center", Range::Flag, Unsaid::Is("true"), "subtract the median").same(&["with_centering", "centre"]),
-            row("scale", Range::Flag, Unsaid::Is("true"), "divide by the quantile range").same(&["with_scaling"]),
+            parameter_row(
+                "quantiles",
+                QUANTILE_PAIR,
+                ParameterDefault::Fixed("[0.25, 0.75]"),
+                "the lower and upper quantile of the range",
+            ),
+            parameter_row("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the median")
+                .with_aliases(&["with_centering", "centre"]),
+            parameter_row("scale", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "divide by the quantile range")
+                .with_aliases(&["with_scaling"]),
         ],
-        ascending,
+        validate_quantiles,
     ),
-    same: &["RobustScaler"],
-    plan: planned::<Robust>,
+    aliases: &["RobustScaler"],
+    plan: plan_arguments::<Robust>,
 };
 
 #[derive(Deserialize)]
@@ -39,18 +48,22 @@ struct Robust {
     scale: bool,
 }
 
-fn ascending(written: Written) -> Result<Value, Refusal> {
-    let two = written.get("quantiles").and_then(|two| serde_json::from_value::<[f64; 2]>(two.clone()).ok());
+fn validate_quantiles(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let two = args.get("quantiles").and_then(|two| serde_json::from_value::<[f64; 2]>(two.clone()).ok());
     match two {
-        Some([low, high]) if 0.0 <= low && low < high && high <= 1.0 => Ok(Value::Object(written)),
-        _ => Err(("quantiles", "`quantiles` must be two numbers from 0 to 1 in increasing order", "for example `quantiles: [0.1, 0.9]`")),
+        Some([low, high]) if 0.0 <= low && low < high && high <= 1.0 => Ok(Value::Object(args)),
+        _ => Err((
+            "quantiles",
+            "`quantiles` must be two numbers from 0 to 1 in increasing order",
+            "for example `quantiles: [0.1, 0.9]`",
+        )),
     }
 }
 
-impl Arguments for Robust {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Robust {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Robust { columns, quantiles: [low, high], center, scale } = self;
-        scaling::plan(planner, "robust", &columns, Statistic::Quantiles(vec![low, 0.5, high]), move |facts, column| {
+        scaling::plan(planner, "robust", &columns, FeatureStatistic::Quantiles(vec![low, 0.5, high]), move |facts, column| {
             let found = facts.quantiles(column)?;
             let (median, distance) = (found[1], found[2] - found[0]);
             // If the quantile range is 0 because most values are equal, do not scale the column.

@@ -3,63 +3,103 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{FROM_0, Param, Range, SHARE, Unsaid, row};
+use sheaf_learn::parameter::{NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
 
-use crate::features::facts::{Facts, NotFitted, Statistic};
-use crate::features::frame::Col;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Change, Planned, Refusal, Step, Takes, Written, planned};
+use crate::features::frame::FeatureColumn;
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
+use crate::features::step::{
+    ArgumentError, COLUMNS, FeatureSetChange, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax,
+    plan_arguments,
+};
 use crate::features::supervised::TargetType;
-use crate::features::types::Type;
+use crate::features::types::FeatureType;
 
 /// Maximum number of categories per column.
-const MOST_VALUES: u64 = 10_000;
+const MAX_CATEGORIES: u64 = 10_000;
 /// Maximum number of column names in one warning.
-const NAMED: usize = 10;
+const MAX_NAMES_IN_WARNING: usize = 10;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "select",
     doc: "univariate feature selection: keeps the columns most associated with the target and drops the others",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row(
+            parameter_row(
                 "by",
-                Range::Word(&["test", "mutual_information", "variance"]),
-                Unsaid::Is("test"),
-                "the scoring function. test: chi-squared for a categorical column and class labels, otherwise an F-test; mutual_information: for categorical columns and class labels (bin numeric columns first); variance: population variance (Spark uses the sample variance), which needs no target",
+                ParameterRange::OneOf(&["test", "mutual_information", "variance"]),
+                ParameterDefault::Fixed("test"),
+                "the scoring function. test: chi-squared for a categorical column and class labels, otherwise an F-test; \
+                 mutual_information: for categorical columns and class labels (bin numeric columns first); variance: \
+                 population variance (Spark uses the sample variance), which needs no target",
             )
-            .same(&["score_func"]),
+            .with_aliases(&["score_func"]),
             TOP,
-            row("share", SHARE, Unsaid::Depends("none"), "fraction of the columns to keep").same(&["percentile"]),
-            row("fpr", SHARE, Unsaid::Depends("none"), "false positive rate: keep columns with a p-value below this"),
-            row("fdr", SHARE, Unsaid::Depends("none"), "false discovery rate to control with the Benjamini-Hochberg procedure"),
-            row("fwe", SHARE, Unsaid::Depends("none"), "family-wise error rate to control with the Bonferroni correction"),
-            row("above", FROM_0, Unsaid::Depends("none"), "keep columns with a score above this").same(&["threshold"]),
-            row("target_type", Range::Word(&["categorical", "continuous"]), Unsaid::Depends("from the task, or else from the column's type"), "whether a numeric target holds class labels, in a job without `train`")
-                .same(&["label_type"]),
+            parameter_row("share", POSITIVE_FRACTION, ParameterDefault::Depends("none"), "fraction of the columns to keep")
+                .with_aliases(&["percentile"]),
+            parameter_row(
+                "fpr",
+                POSITIVE_FRACTION,
+                ParameterDefault::Depends("none"),
+                "false positive rate: keep columns with a p-value below this",
+            ),
+            parameter_row(
+                "fdr",
+                POSITIVE_FRACTION,
+                ParameterDefault::Depends("none"),
+                "false discovery rate to control with the Benjamini-Hochberg procedure",
+            ),
+            parameter_row(
+                "fwe",
+                POSITIVE_FRACTION,
+                ParameterDefault::Depends("none"),
+                "family-wise error rate to control with the Bonferroni correction",
+            ),
+            parameter_row("above", NON_NEGATIVE, ParameterDefault::Depends("none"), "keep columns with a score above this")
+                .with_aliases(&["threshold"]),
+            parameter_row(
+                "target_type",
+                ParameterRange::OneOf(&["categorical", "continuous"]),
+                ParameterDefault::Depends("from the task, or else from the column's type"),
+                "whether a numeric target holds class labels, in a job without `train`",
+            )
+            .with_aliases(&["label_type"]),
         ],
-        kept,
+        validate_criterion,
     ),
-    same: &["SelectKBest", "SelectPercentile", "SelectFpr", "SelectFdr", "SelectFwe", "VarianceThreshold", "ChiSqSelector", "UnivariateFeatureSelector", "VarianceThresholdSelector"],
-    plan: planned::<Select>,
+    aliases: &[
+        "SelectKBest",
+        "SelectPercentile",
+        "SelectFpr",
+        "SelectFdr",
+        "SelectFwe",
+        "VarianceThreshold",
+        "ChiSqSelector",
+        "UnivariateFeatureSelector",
+        "VarianceThresholdSelector",
+    ],
+    plan: plan_arguments::<Select>,
 };
 
-const TOP: Param =
-    row("top", Range::Whole(1, 1 << 20), Unsaid::Depends("none"), "number of columns to keep").same(&["k", "num_top_features"]);
+const TOP: ParameterSpec =
+    parameter_row("top", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("none"), "number of columns to keep")
+        .with_aliases(&["k", "num_top_features"]);
 
 /// Checks that exactly one selection criterion is set, and that it is compatible with `by`.
-fn kept(written: Written) -> Result<Value, Refusal> {
-    let said: Vec<&str> = ["top", "share", "fpr", "fdr", "fwe", "above"]
+fn validate_criterion(args: ParsedArguments) -> Result<Value, ArgumentError> {
+    let criteria: Vec<&str> = ["top", "share", "fpr", "fdr", "fwe", "above"]
         .into_iter()
-        .filter(|key| written.get(*key).is_some_and(|v| !v.is_null()))
+        .filter(|key| args.get(*key).is_some_and(|v| !v.is_null()))
         .collect();
-    let p = said.iter().any(|key| key.starts_with('f'));
-    let by = written.get("by").and_then(Value::as_str);
-    match said.len() {
+    let needs_p_values = criteria.iter().any(|key| key.starts_with('f'));
+    let by = args.get("by").and_then(Value::as_str);
+    match criteria.len() {
         0 => Err(("columns", "no selection criterion is set", "add `top: 10`, or one of share, fpr, fdr, fwe, above")),
-        1 if p && by != Some("test") => Err(("by", "this scoring function does not produce p-values", "use `top`, `share` or `above`")),
-        1 => Ok(Value::Object(written)),
+        1 if needs_p_values && by != Some("test") => {
+            Err(("by", "this scoring function does not produce p-values", "use `top`, `share` or `above`"))
+        }
+        1 => Ok(Value::Object(args)),
         _ => Err(("columns", "more than one selection criterion is set", "set only one of top, share, fpr, fdr, fwe, above")),
     }
 }
@@ -79,14 +119,14 @@ struct Select {
 }
 
 /// A column's name, score and p-value. The p-value is 0 if the scoring function has none.
-type Scored = (String, f64, f64);
+type ScoredColumn = (String, f64, f64);
 
-impl Arguments for Select {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let fits = |ty: Type| ty.is_numeric_feature() || ty.is_category();
-        let takes = "numeric or categorical columns that are not encoded yet";
-        let own = |column: &Col| column.ty().is_some_and(fits);
-        let names = planner.select(&self.columns, own, own, takes, false);
+impl StepArguments for Select {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let fits = |ty: FeatureType| ty.is_numeric_feature() || ty.is_category();
+        let expected = "numeric or categorical columns that are not encoded yet";
+        let is_supported = |column: &FeatureColumn| column.ty().is_some_and(fits);
+        let names = planner.select(&self.columns, is_supported, is_supported, expected, false);
         let reminder = if self.by == "variance" { None } else { self.check_target(planner) };
         let is_text = |name: &&String| {
             let column = planner.frame.get(name);
@@ -97,24 +137,31 @@ impl Arguments for Select {
             _ => names.iter().filter(is_text).cloned().collect(),
         };
         if self.by == "variance" && !texts.is_empty() {
-            planner.error("columns", format!("cannot compute the variance of non-numeric column `{}`", texts[0]), "list only numeric columns");
+            planner.error(
+                "columns",
+                format!("cannot compute the variance of non-numeric column `{}`", texts[0]),
+                "list only numeric columns",
+            );
         }
-        let statistic =
-            if self.by == "variance" { Statistic::Moments } else { Statistic::Relations { limit: MOST_VALUES, texts } };
-        let (label, columns) = (format!("select ({})", self.by), names.clone());
-        let change = move |facts: &mut Facts<'_>| {
-            if let Some(reminder) = &reminder {
-                facts.say(reminder);
-            }
-            Ok(Change { left_out: self.left_out(&names, facts)?, ..Change::default() })
+        let statistic = if self.by == "variance" {
+            FeatureStatistic::Moments
+        } else {
+            FeatureStatistic::Relations { limit: MAX_CATEGORIES, texts }
         };
-        vec![Planned::change(label, statistic, columns, change)]
+        let (label, columns) = (format!("select ({})", self.by), names.clone());
+        let change = move |facts: &mut StepStatistics<'_>| {
+            if let Some(reminder) = &reminder {
+                facts.warn_step(reminder);
+            }
+            Ok(FeatureSetChange { excluded: self.rejected_columns(&names, facts)?, ..FeatureSetChange::default() })
+        };
+        vec![StepAction::fit_schema(label, statistic, columns, change)]
     }
 }
 
 impl Select {
     /// Checks that the target suits the test. Returns a warning if it is only assumed to be continuous.
-    fn check_target(&self, planner: &mut Planner<'_>) -> Option<String> {
+    fn check_target(&self, planner: &mut FeaturePlanner<'_>) -> Option<String> {
         let categorical = self.target_type.as_deref().map(|word| word == "categorical");
         let needs_classes = self.by == "mutual_information";
         let preferred = if categorical.unwrap_or(needs_classes) { TargetType::Multiclass } else { TargetType::Numbers };
@@ -133,12 +180,12 @@ impl Select {
     }
 
     /// Scores the columns and returns those that are not selected.
-    fn left_out(&self, names: &[String], facts: &mut Facts<'_>) -> Result<Vec<String>, NotFitted> {
-        let mut scored: Vec<Scored> = Vec::with_capacity(names.len());
+    fn rejected_columns(&self, names: &[String], facts: &mut StepStatistics<'_>) -> Result<Vec<String>, FeatureFitError> {
+        let mut scored: Vec<ScoredColumn> = Vec::with_capacity(names.len());
         for name in names {
             scored.push(match self.by.as_str() {
                 "variance" => (name.clone(), facts.moments(name)?.variance, 0.0),
-                "mutual_information" => (name.clone(), facts.relation(name)?.information().unwrap_or(0.0), 0.0),
+                "mutual_information" => (name.clone(), facts.relation(name)?.mutual_information().unwrap_or(0.0), 0.0),
                 _ => {
                     let tested = facts.relation(name)?.test();
                     (name.clone(), tested.score, if tested.p.is_nan() { 1.0 } else { tested.p })
@@ -150,22 +197,26 @@ impl Select {
             let by_score = b.1.total_cmp(&a.1);
             if self.above.is_some() { by_score } else { a.2.total_cmp(&b.2).then(by_score) }
         });
-        let kept = self.kept(&scored);
+        let kept = self.selected_count(&scored);
         if kept == 0 {
             let best =
                 scored.first().map(|(name, score, p)| format!("the best is `{name}` with a score of {score:.4} and p = {p:.4}"));
-            return Err(facts.refuse(&format!("no column was selected: {}", best.unwrap_or_default())));
+            return Err(facts.step_error(&format!("no column was selected: {}", best.unwrap_or_default())));
         }
         let out: Vec<String> = scored.drain(kept..).map(|(name, _, _)| name).collect();
         if !out.is_empty() {
-            let more = if out.len() > NAMED { format!(" and {} more", out.len() - NAMED) } else { String::new() };
-            facts.say(&format!("dropped {}{more}", out[..out.len().min(NAMED)].join(", ")));
+            let more = if out.len() > MAX_NAMES_IN_WARNING {
+                format!(" and {} more", out.len() - MAX_NAMES_IN_WARNING)
+            } else {
+                String::new()
+            };
+            facts.warn_step(&format!("dropped {}{more}", out[..out.len().min(MAX_NAMES_IN_WARNING)].join(", ")));
         }
         Ok(out)
     }
 
     /// Returns the number of columns to keep. `scored` must be sorted with the best column first.
-    fn kept(&self, scored: &[Scored]) -> usize {
+    fn selected_count(&self, scored: &[ScoredColumn]) -> usize {
         let all = scored.len();
         let below = |limit: f64| scored.iter().filter(|(_, _, p)| *p < limit).count();
         if let Some(top) = self.top {

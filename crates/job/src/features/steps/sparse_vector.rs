@@ -1,20 +1,26 @@
 //! `sparse_vector`: parses strings of `index:value` pairs into a sparse feature, without expanding them to dense columns.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::frame::Kind;
-use crate::features::op::Op;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::words::texts;
+use crate::features::frame::FeatureColumnKind;
+use crate::features::op::FeatureOp;
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::words::select_text_columns;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "sparse_vector",
     doc: "parses strings of `index:value` pairs, such as `0:1.5 7:2`, into a sparse vector; indices start at 0",
-    takes: Takes::Keys(&[COLUMNS, row("size", Range::Whole(1, 1 << 24), Unsaid::Needed, "length of the vector")], as_written),
-    same: &[],
-    plan: planned::<SparseVector>,
+    syntax: StepSyntax::Keys(
+        &[
+            COLUMNS,
+            parameter_row("size", ParameterRange::Integer(1, 1 << 24), ParameterDefault::Required, "length of the vector"),
+        ],
+        store_unchanged,
+    ),
+    aliases: &[],
+    plan: plan_arguments::<SparseVector>,
 };
 
 #[derive(Deserialize)]
@@ -24,12 +30,12 @@ struct SparseVector {
     size: u32,
 }
 
-impl Arguments for SparseVector {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let columns = texts(planner, &self.columns);
+impl StepArguments for SparseVector {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let columns = select_text_columns(planner, &self.columns);
         for name in &columns {
-            planner.encode(name, Kind::Sparse(self.size));
+            planner.encode(name, FeatureColumnKind::Sparse(self.size));
         }
-        vec![Planned::Ready(columns.into_iter().map(|column| Op::SparseVector { column, size: self.size }).collect())]
+        vec![StepAction::Ready(columns.into_iter().map(|column| FeatureOp::SparseVector { column, size: self.size }).collect())]
     }
 }

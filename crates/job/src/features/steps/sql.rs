@@ -3,37 +3,37 @@
 
 use serde::Deserialize;
 
-use crate::features::frame::{Col, Kind};
-use crate::features::op::{Op, SqlColumn};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, Planned, Step, Takes, planned};
-use crate::features::types::Type;
+use crate::features::frame::{FeatureColumn, FeatureColumnKind};
+use crate::features::op::{FeatureOp, SqlColumn};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
+use crate::features::types::FeatureType;
 use crate::{ErrorKind, JobError};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "sql",
     doc: "creates or replaces columns with row-wise SQL expressions",
-    takes: Takes::Expressions,
-    same: &["SQLTransformer", "expressions"],
-    plan: planned::<Sql>,
+    syntax: StepSyntax::Expressions,
+    aliases: &["SQLTransformer", "expressions"],
+    plan: plan_arguments::<SqlStepArgs>,
 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Sql {
+struct SqlStepArgs {
     expressions: Vec<(String, String)>,
 }
 
-impl Arguments for Sql {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let ops = self.expressions.iter().filter_map(|(column, sql)| expression(planner, column, sql));
-        vec![Planned::Ready(ops.collect())]
+impl StepArguments for SqlStepArgs {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let ops = self.expressions.iter().filter_map(|(column, sql)| plan_expression(planner, column, sql));
+        vec![StepAction::Ready(ops.collect())]
     }
 }
 
 /// Validates one expression and adds its column.
-fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Option<Op> {
-    let path = format!("{}.{column}", planner.place);
+fn plan_expression(planner: &mut FeaturePlanner<'_>, column: &str, expression: &str) -> Option<FeatureOp> {
+    let path = format!("{}.{column}", planner.step_path);
     if column.is_empty() {
         planner.errors.push(JobError::at(path, "the column name is empty"));
         return None;
@@ -41,17 +41,17 @@ fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Opti
     let planned = match planner.sql.plan(&path, expression, &planner.frame.inputs(), &planner.job.params) {
         Ok(planned) => planned,
         Err(error) => {
-            let error = explain(planner, &path, error);
+            let error = refine_unknown_column_error(planner, &path, error);
             planner.errors.push(error);
             // The column's type is now unknown, so suppress follow-up errors.
-            planner.broken = true;
+            planner.schema_unknown = true;
             return None;
         }
     };
-    check_reads(planner, &path, &planned.reads);
-    replace(planner, &path, column, planned.ty);
+    reject_target_reads(planner, &path, &planned.reads);
+    put_output_column(planner, &path, column, planned.ty);
     let params = planned.params.iter().filter_map(|p| Some((p.clone(), planner.job.params.get(p)?.clone()))).collect();
-    Some(Op::Sql(SqlColumn {
+    Some(FeatureOp::Sql(SqlColumn {
         column: column.to_string(),
         expression: expression.to_string(),
         params,
@@ -61,18 +61,18 @@ fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Opti
 }
 
 /// Replaces a "not found" error with a more precise one if the column was removed or encoded.
-fn explain(planner: &Planner<'_>, path: &str, error: JobError) -> JobError {
+fn refine_unknown_column_error(planner: &FeaturePlanner<'_>, path: &str, error: JobError) -> JobError {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return error };
     let Some(col) = planner.frame.cols.iter().find(|c| c.name == *name) else { return error };
     match (&col.gone, &col.kind) {
-        (Some(_), _) => planner.frame.unknown(path, name),
-        (None, Kind::Plain(_)) => error,
+        (Some(_), _) => planner.frame.unknown_column_error(path, name),
+        (None, FeatureColumnKind::Plain(_)) => error,
         (None, kind) => JobError::at(path, format!("column `{name}` is {} and cannot be read by an expression", kind.name()))
             .hint("move the expression before the step that encodes it"),
     }
 }
 
-fn check_reads(planner: &mut Planner<'_>, path: &str, reads: &[String]) {
+fn reject_target_reads(planner: &mut FeaturePlanner<'_>, path: &str, reads: &[String]) {
     for name in reads {
         if planner.frame.get(name).and_then(|c| c.role.as_deref()) == Some("target") {
             let error = JobError::at(path, format!("the expression reads the target `{name}`"));
@@ -81,7 +81,7 @@ fn check_reads(planner: &mut Planner<'_>, path: &str, reads: &[String]) {
     }
 }
 
-fn replace(planner: &mut Planner<'_>, path: &str, column: &str, ty: Type) {
+fn put_output_column(planner: &mut FeaturePlanner<'_>, path: &str, column: &str, ty: FeatureType) {
     let old = planner.frame.get(column);
     if let Some(role) = old.and_then(|c| c.role.clone()) {
         let error = JobError::at(path, format!("`{column}` has the role {role} and cannot be replaced by a feature"));
@@ -89,5 +89,5 @@ fn replace(planner: &mut Planner<'_>, path: &str, column: &str, ty: Type) {
         return;
     }
     let categorical = old.is_some_and(|c| c.categorical) && ty.is_integer();
-    planner.frame.put(Col { categorical, ..Col::plain(column, ty) });
+    planner.frame.put(FeatureColumn { categorical, ..FeatureColumn::plain(column, ty) });
 }

@@ -1,25 +1,27 @@
 //! The `standardize` step: scales to mean 0 and standard deviation 1, like scikit-learn's `StandardScaler`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{Range, Unsaid, row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
 
-use crate::features::plan::Planner;
+use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "standardize",
     doc: "(x − mean) / standard deviation of the training rows, ddof 0",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("center", Range::Flag, Unsaid::Is("true"), "subtract the mean").same(&["with_mean", "centre"]),
-            row("scale", Range::Flag, Unsaid::Is("true"), "divide by the standard deviation").same(&["with_std"]),
+            parameter_row("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the mean")
+                .with_aliases(&["with_mean", "centre"]),
+            parameter_row("scale", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "divide by the standard deviation")
+                .with_aliases(&["with_std"]),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["StandardScaler", "standardise", "zscore"],
-    plan: planned::<Standardize>,
+    aliases: &["StandardScaler", "standardise", "zscore"],
+    plan: plan_arguments::<Standardize>,
 };
 
 #[derive(Deserialize)]
@@ -36,10 +38,10 @@ fn yes() -> bool {
     true
 }
 
-impl Arguments for Standardize {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
+impl StepArguments for Standardize {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Standardize { columns, center, scale } = self;
-        scaling::by_moments(planner, "standardize", &columns, move |m| {
+        scaling::plan_from_moments(planner, "standardize", &columns, move |m| {
             (if center { m.mean } else { 0.0 }, if scale { 1.0 / m.variance.sqrt() } else { 1.0 })
         })
     }

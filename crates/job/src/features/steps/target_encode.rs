@@ -5,45 +5,51 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use sheaf_learn::parameter::{FROM_0, NAME, Range, Unsaid, row};
-use sheaf_learn::statistics::category_targets::{ByFold, ColumnTargets, Tally};
+use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::statistics::category_targets::{ColumnTargets, MomentsByFold, WeightedMoments};
 
-use super::one_hot::MOST_CATEGORIES;
-use crate::Split;
-use crate::features::facts::Statistic;
-use crate::features::frame::{Col, Kind};
-use crate::features::op::{Crossed, Numbers, Op, Table};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use super::one_hot::MAX_CATEGORIES;
+use crate::SplitSpec;
+use crate::features::frame::{FeatureColumn, FeatureColumnKind};
+use crate::features::op::{CategoryLookupOp, CrossFitting, FeatureOp, FoldEncoding};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::FeatureStatistic;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::supervised::TargetType;
-use crate::features::types::Type;
+use crate::features::types::FeatureType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "target_encode",
     doc: "replaces each category with its smoothed mean target; training rows are cross-fitted to prevent leakage",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row(
+            parameter_row(
                 "smoothing",
-                FROM_0,
-                Unsaid::Depends("estimated from the variance within the category"),
+                NON_NEGATIVE,
+                ParameterDefault::Depends("estimated from the variance within the category"),
                 "weight of the global mean, as a number of rows added to each category",
             )
-            .same(&["smooth", "m"]),
-            row(
+            .with_aliases(&["smooth", "m"]),
+            parameter_row(
                 "folds",
-                Range::Whole(2, 20),
-                Unsaid::Is("5"),
-                "number of cross-fitting folds; a training row is encoded from the other folds, or from the earlier folds in a time-based split",
+                ParameterRange::Integer(2, 20),
+                ParameterDefault::Fixed("5"),
+                "number of cross-fitting folds; a training row is encoded from the other folds, or from the earlier folds \
+                 in a time-based split",
             )
-            .same(&["cv"]),
-            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "write the result to a new column whose name ends in this suffix"),
+            .with_aliases(&["cv"]),
+            parameter_row(
+                "suffix",
+                NAME,
+                ParameterDefault::Depends("none: the column is replaced"),
+                "write the result to a new column whose name ends in this suffix",
+            ),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["TargetEncoder", "mean_encode", "likelihood_encode", "MEstimateEncoder"],
-    plan: planned::<TargetEncode>,
+    aliases: &["TargetEncoder", "mean_encode", "likelihood_encode", "MEstimateEncoder"],
+    plan: plan_arguments::<TargetEncode>,
 };
 
 #[derive(Deserialize)]
@@ -62,52 +68,52 @@ fn five() -> u32 {
     5
 }
 
-impl Arguments for TargetEncode {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        refuse_without_target(planner);
+impl StepArguments for TargetEncode {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        validate_target(planner);
         let (columns, smoothing) = ((self.columns.as_slice(), self.suffix.as_deref()), self.smoothing);
-        plan(planner, "target_encode", columns, self.folds, move |own, all| encoded(own, all, smoothing))
+        plan(planner, "target_encode", columns, self.folds, move |category, overall| smoothed_mean(category, overall, smoothing))
     }
 }
 
 /// Plans a cross-fitted encoding. `encode` computes a category's value from its target statistics and those of all
 /// rows. With a suffix, the results are new columns.
 pub(super) fn plan(
-    planner: &mut Planner<'_>,
+    planner: &mut FeaturePlanner<'_>,
     label: &str,
     (columns, suffix): (&[String], Option<&str>),
     folds: u32,
-    encode: impl Fn(Tally, Tally) -> f64 + Send + Sync + 'static,
-) -> Vec<Planned> {
-    let names = planner.categories_of(columns, false);
+    encode: impl Fn(WeightedMoments, WeightedMoments) -> f64 + Send + Sync + 'static,
+) -> Vec<StepAction> {
+    let names = planner.select_categorical(columns, false);
     let mut ops = Vec::new();
     for name in &names {
         let output = suffix.map(|suffix| format!("{name}{suffix}"));
         match &output {
-            Some(output) => planner.add(Col::plain(output, Type::Float64)),
-            None => planner.encode(name, Kind::Plain(Type::Float64)),
+            Some(output) => planner.add(FeatureColumn::plain(output, FeatureType::Float64)),
+            None => planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64)),
         }
-        ops.push(Op::Table(Table { output, ..Table::of(name) }));
+        ops.push(FeatureOp::Table(CategoryLookupOp { output, ..CategoryLookupOp::unfitted(name) }));
     }
     let seed = planner.job.seed;
     // In a time-based split, a row is encoded from the earlier folds. Otherwise it is encoded from all other folds.
     let cuts = match &planner.job.split {
-        Some(Split::Time(split)) => split.cuts(folds),
+        Some(SplitSpec::Time(split)) => split.cuts(folds),
         _ => Vec::new(),
     };
     let folds = if cuts.is_empty() { folds.max(2) } else { cuts.len() as u32 + 1 };
     let group = planner.job.columns.split_group().filter(|_| cuts.is_empty()).map(str::to_owned);
-    let statistic = Statistic::Targets { limit: MOST_CATEGORIES, folds, seed, cuts: cuts.clone() };
-    vec![Planned::learn(label, statistic, names, ops, move |op, facts| {
-        if let Op::Table(table) = op {
-            let (seen, by_time) = (facts.targets(&table.column)?, !cuts.is_empty());
-            let whole = numbers(seen, &|_| true, &encode);
-            table.names = seen.values.iter().map(|(value, _)| String::from_utf8_lossy(&value.0).into_owned()).collect();
-            (table.numbers, table.unseen, table.missing) = (whole.of, whole.unseen, whole.missing);
+    let statistic = FeatureStatistic::Targets { limit: MAX_CATEGORIES, folds, seed, cuts: cuts.clone() };
+    vec![StepAction::fit_constants(label, statistic, names, ops, move |op, facts| {
+        if let FeatureOp::Table(table) = op {
+            let (targets, by_time) = (facts.targets(&table.column)?, !cuts.is_empty());
+            let full_encoding = encode_from_folds(targets, &|_| true, &encode);
+            table.names = targets.values.iter().map(|(value, _)| String::from_utf8_lossy(&value.0).into_owned()).collect();
+            (table.numbers, table.unseen, table.missing) = (full_encoding.of, full_encoding.unseen, full_encoding.missing);
             let others = |fold: usize| move |other: usize| if by_time { other < fold } else { other != fold };
-            let folds = (0..seen.all.0.len()).map(|fold| numbers(seen, &others(fold), &encode)).collect();
-            table.crossed = Some(Crossed { seed, folds, cuts: cuts.clone(), group: group.clone() });
-            if let Some(group) = group.as_ref().filter(|_| seen.all.0.iter().filter(|fold| fold.weight > 0.0).count() < 2) {
+            let folds = (0..targets.all.0.len()).map(|fold| encode_from_folds(targets, &others(fold), &encode)).collect();
+            table.crossed = Some(CrossFitting { seed, folds, cuts: cuts.clone(), group: group.clone() });
+            if let Some(group) = group.as_ref().filter(|_| targets.all.0.iter().filter(|fold| fold.weight > 0.0).count() < 2) {
                 let warning = format!(
                     "is encoded as a constant in the training rows, because all groups of `{group}` lie in one fold; raise \
                      `folds`, or group by a column with more distinct values"
@@ -120,9 +126,9 @@ pub(super) fn plan(
 }
 
 /// Records an error unless the job has a target whose mean is meaningful.
-fn refuse_without_target(planner: &mut Planner<'_>) {
+fn validate_target(planner: &mut FeaturePlanner<'_>) {
     let job = planner.job;
-    if refuse_unsupervised(planner) {
+    if reject_unsupervised(planner) {
         return;
     }
     if planner.resolve_target("columns", TargetType::Numbers) == Some(TargetType::Multiclass) {
@@ -137,10 +143,10 @@ fn refuse_without_target(planner: &mut Planner<'_>) {
 }
 
 /// Records an error and returns true if the learner must not see the target, which then only serves to evaluate it.
-pub(super) fn refuse_unsupervised(planner: &mut Planner<'_>) -> bool {
+pub(super) fn reject_unsupervised(planner: &mut FeaturePlanner<'_>) -> bool {
     let Some(train) = &planner.job.train else { return false };
     let task = sheaf_learn::registry::task(&train.algorithm, &train.params);
-    let unsupervised = task.is_some_and(|task| !task.facts().learns_target);
+    let unsupervised = task.is_some_and(|task| !task.info().is_supervised);
     if unsupervised {
         let message = format!("{} is unsupervised, so its features cannot be encoded by a target", train.algorithm);
         planner.error("columns", message, "use one_hot or count_encode instead");
@@ -149,20 +155,25 @@ pub(super) fn refuse_unsupervised(planner: &mut Planner<'_>) -> bool {
 }
 
 /// Computes the encoding of each category from the folds for which `use_fold` returns true.
-fn numbers(seen: &ColumnTargets, of: &dyn Fn(usize) -> bool, encode: &dyn Fn(Tally, Tally) -> f64) -> Numbers {
-    let sum =
-        |folds: &ByFold| -> Tally { folds.0.iter().enumerate().filter(|(fold, _)| of(*fold)).map(|(_, tally)| *tally).sum() };
-    let mut all = sum(&seen.all);
+fn encode_from_folds(
+    targets: &ColumnTargets,
+    use_fold: &dyn Fn(usize) -> bool,
+    encode: &dyn Fn(WeightedMoments, WeightedMoments) -> f64,
+) -> FoldEncoding {
+    let sum = |folds: &MomentsByFold| -> WeightedMoments {
+        folds.0.iter().enumerate().filter(|(fold, _)| use_fold(*fold)).map(|(_, tally)| *tally).sum()
+    };
+    let mut all = sum(&targets.all);
     if all.weight == 0.0 {
         // The selected folds are empty. This happens if all rows are in one fold, and for the first fold of a
         // time-based split. All categories then get the same mean, taken from the first non-empty fold.
-        all = seen.all.0.iter().copied().find(|tally| tally.weight > 0.0).unwrap_or_default();
+        all = targets.all.0.iter().copied().find(|tally| tally.weight > 0.0).unwrap_or_default();
     }
-    let number = |folds: &ByFold| encode(sum(folds), all);
-    Numbers {
-        of: seen.values.iter().map(|(_, folds)| number(folds)).collect(),
-        unseen: Some(encode(Tally::default(), all)),
-        missing: Some(number(&seen.missing)),
+    let number = |folds: &MomentsByFold| encode(sum(folds), all);
+    FoldEncoding {
+        of: targets.values.iter().map(|(_, folds)| number(folds)).collect(),
+        unseen: Some(encode(WeightedMoments::default(), all)),
+        missing: Some(number(&targets.missing)),
     }
 }
 
@@ -170,22 +181,22 @@ fn numbers(seen: &ColumnTargets, of: &dyn Fn(usize) -> bool, encode: &dyn Fn(Tal
 ///
 /// If `smoothing` is `None`, the shrinkage follows equations 5 and 6 of D. Micci-Barreca, "A preprocessing scheme for
 /// high-cardinality categorical attributes in classification and prediction problems" (2001).
-fn encoded(own: Tally, all: Tally, smoothing: Option<f64>) -> f64 {
-    if own.weight == 0.0 {
-        return all.mean;
+fn smoothed_mean(category: WeightedMoments, overall: WeightedMoments, smoothing: Option<f64>) -> f64 {
+    if category.weight == 0.0 {
+        return overall.mean;
     }
-    let share = match smoothing {
-        Some(rows) => own.weight / (own.weight + rows),
+    let category_weight = match smoothing {
+        Some(rows) => category.weight / (category.weight + rows),
         None => {
-            let between = all.deviation / all.weight * own.weight;
-            between / (between + own.deviation / own.weight)
+            let between = overall.deviation / overall.weight * category.weight;
+            between / (between + category.deviation / category.weight)
         }
     };
     // The weight is NaN if the target is constant, because both variances are then 0.
-    if share.is_nan() { all.mean } else { share * own.mean + (1.0 - share) * all.mean }
+    if category_weight.is_nan() { overall.mean } else { category_weight * category.mean + (1.0 - category_weight) * overall.mean }
 }
 
 /// Returns the parameters of the distributed algorithm that computes the target statistics.
 pub(crate) fn params(limit: u64, folds: u32, seed: u64, cuts: &[i64]) -> serde_json::Value {
-    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": cuts, "purpose": crate::features::op::CROSSED})
+    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": cuts, "purpose": crate::features::op::CROSS_FITTING_PURPOSE})
 }

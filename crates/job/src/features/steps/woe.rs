@@ -3,29 +3,45 @@
 
 use serde::Deserialize;
 use sheaf_learn::math;
-use sheaf_learn::parameter::{FROM_0, NAME, Range, Unsaid, row};
-use sheaf_learn::statistics::category_targets::Tally;
+use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::statistics::category_targets::WeightedMoments;
 
 use super::target_encode;
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
+use crate::features::plan::FeaturePlanner;
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::supervised::TargetType;
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "woe",
     doc: "replaces each category with its weight of evidence; training rows are cross-fitted to prevent leakage",
-    takes: Takes::Keys(
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
-            row("regularization", FROM_0, Unsaid::Is("1"), "pseudo-count of positives and of negatives added to each category")
-                .same(&["smoothing"]),
-            row("folds", Range::Whole(2, 20), Unsaid::Is("5"), "number of cross-fitting folds, as in `target_encode`").same(&["cv"]),
-            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "write the result to a new column whose name ends in this suffix"),
+            parameter_row(
+                "regularization",
+                NON_NEGATIVE,
+                ParameterDefault::Fixed("1"),
+                "pseudo-count of positives and of negatives added to each category",
+            )
+            .with_aliases(&["smoothing"]),
+            parameter_row(
+                "folds",
+                ParameterRange::Integer(2, 20),
+                ParameterDefault::Fixed("5"),
+                "number of cross-fitting folds, as in `target_encode`",
+            )
+            .with_aliases(&["cv"]),
+            parameter_row(
+                "suffix",
+                NAME,
+                ParameterDefault::Depends("none: the column is replaced"),
+                "write the result to a new column whose name ends in this suffix",
+            ),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["WOEEncoder", "weight_of_evidence"],
-    plan: planned::<Woe>,
+    aliases: &["WOEEncoder", "weight_of_evidence"],
+    plan: plan_arguments::<Woe>,
 };
 
 #[derive(Deserialize)]
@@ -38,9 +54,9 @@ struct Woe {
     suffix: Option<String>,
 }
 
-impl Arguments for Woe {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let supervised = !target_encode::refuse_unsupervised(planner);
+impl StepArguments for Woe {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let supervised = !target_encode::reject_unsupervised(planner);
         if supervised && planner.resolve_target("columns", TargetType::Binary).is_some_and(|found| found != TargetType::Binary) {
             planner.error(
                 "columns",
@@ -50,18 +66,20 @@ impl Arguments for Woe {
         }
         let regularization = self.regularization;
         let columns = (self.columns.as_slice(), self.suffix.as_deref());
-        target_encode::plan(planner, "woe", columns, self.folds, move |own, all| evidence(own, all, regularization))
+        target_encode::plan(planner, "woe", columns, self.folds, move |category, overall| {
+            weight_of_evidence(category, overall, regularization)
+        })
     }
 }
 
 /// Returns the weight of evidence, as `WOEEncoder` in category_encoders computes it. A category without rows gets 0.
-fn evidence(own: Tally, all: Tally, regularization: f64) -> f64 {
-    if own.weight == 0.0 {
+fn weight_of_evidence(category: WeightedMoments, overall: WeightedMoments, regularization: f64) -> f64 {
+    if category.weight == 0.0 {
         return 0.0;
     }
-    let share = |own: f64, all: f64| (own + regularization) / (all + 2.0 * regularization);
-    let positives = share(own.weight * own.mean, all.weight * all.mean);
-    let negatives = share(own.weight * (1.0 - own.mean), all.weight * (1.0 - all.mean));
+    let share = |category: f64, overall: f64| (category + regularization) / (overall + 2.0 * regularization);
+    let positives = share(category.weight * category.mean, overall.weight * overall.mean);
+    let negatives = share(category.weight * (1.0 - category.mean), overall.weight * (1.0 - overall.mean));
     // Without regularization, a category with only one class would be infinite, so clamp both fractions.
     math::ln(positives.max(f64::MIN_POSITIVE)) - math::ln(negatives.max(f64::MIN_POSITIVE))
 }

@@ -4,46 +4,85 @@
 use std::sync::Arc;
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{PART, Range, SHARE, Unsaid, row};
-use sheaf_learn::statistics::word_vectors::{Asked, MOST_NUMBERS, MOST_WORDS};
+use sheaf_learn::parameter::{FRACTION, POSITIVE_FRACTION, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::statistics::word_vectors::{MAX_VECTOR_COMPONENTS, MAX_VOCABULARY_WORDS, Word2VecParams};
 
-use crate::features::facts::{Facts, NotFitted, Statistic};
-use crate::features::frame::Col;
-use crate::features::op::{Embed, Op};
-use crate::features::plan::Planner;
-use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
-use crate::features::types::Type;
-use crate::features::words::{LOWERCASE, PATTERN, STOP_WORDS, Several, analysis, texts};
+use crate::features::frame::FeatureColumn;
+use crate::features::op::{EmbeddingOp, FeatureOp};
+use crate::features::plan::FeaturePlanner;
+use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
+use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::types::FeatureType;
+use crate::features::words::{LOWERCASE, OneOrMany, PATTERN, STOP_WORDS, build_analysis, select_text_columns};
 
-pub const STEP: Step = Step {
+pub const STEP: StepDefinition = StepDefinition {
     name: "word2vec",
-    doc: "trains skip-gram word embeddings and encodes each text as the mean of its word vectors: `<column>_1`, `<column>_2` and so on",
-    takes: Takes::Keys(
+    doc: "trains skip-gram word embeddings and encodes each text as the mean of its word vectors: `<column>_1`, \
+         `<column>_2` and so on",
+    syntax: StepSyntax::Keys(
         &[
             COLUMNS,
             LOWERCASE,
             PATTERN,
             STOP_WORDS,
-            row("vector_size", Range::Whole(1, 1024), Unsaid::Is("100"), "number of embedding dimensions").same(&["size", "dim"]),
-            row("window", Range::Whole(1, 100), Unsaid::Is("5"), "maximum number of context words on each side of a word").same(&["window_size"]),
-            row("min_count", Range::Whole(0, u64::MAX), Unsaid::Is("5"), "minimum number of occurrences of a word in the training texts"),
-            row(
+            parameter_row(
+                "vector_size",
+                ParameterRange::Integer(1, 1024),
+                ParameterDefault::Fixed("100"),
+                "number of embedding dimensions",
+            )
+            .with_aliases(&["size", "dim"]),
+            parameter_row(
+                "window",
+                ParameterRange::Integer(1, 100),
+                ParameterDefault::Fixed("5"),
+                "maximum number of context words on each side of a word",
+            )
+            .with_aliases(&["window_size"]),
+            parameter_row(
+                "min_count",
+                ParameterRange::Integer(0, u64::MAX),
+                ParameterDefault::Fixed("5"),
+                "minimum number of occurrences of a word in the training texts",
+            ),
+            parameter_row(
                 "max_terms",
-                Range::Whole(1, MOST_WORDS as u64),
-                Unsaid::Depends("as many as fit in 4,000,000 embedding values"),
+                ParameterRange::Integer(1, MAX_VOCABULARY_WORDS as u64),
+                ParameterDefault::Depends("as many as fit in 4,000,000 embedding values"),
                 "maximum vocabulary size; the most frequent words are kept",
             )
-            .same(&["max_final_vocab"]),
-            row("negative", Range::Whole(1, 100), Unsaid::Is("5"), "number of negative samples per context word"),
-            row("sample", PART, Unsaid::Is("0.001"), "words with a higher relative frequency are downsampled during training; 0 disables this"),
-            row("epochs", Range::Whole(1, 1000), Unsaid::Is("5"), "number of passes over the training texts").same(&["max_iter"]),
-            row("learning_rate", SHARE, Unsaid::Is("0.025"), "initial learning rate, which decays to 0")
-                .same(&["step_size", "alpha"]),
+            .with_aliases(&["max_final_vocab"]),
+            parameter_row(
+                "negative",
+                ParameterRange::Integer(1, 100),
+                ParameterDefault::Fixed("5"),
+                "number of negative samples per context word",
+            ),
+            parameter_row(
+                "sample",
+                FRACTION,
+                ParameterDefault::Fixed("0.001"),
+                "words with a higher relative frequency are downsampled during training; 0 disables this",
+            ),
+            parameter_row(
+                "epochs",
+                ParameterRange::Integer(1, 1000),
+                ParameterDefault::Fixed("5"),
+                "number of passes over the training texts",
+            )
+            .with_aliases(&["max_iter"]),
+            parameter_row(
+                "learning_rate",
+                POSITIVE_FRACTION,
+                ParameterDefault::Fixed("0.025"),
+                "initial learning rate, which decays to 0",
+            )
+            .with_aliases(&["step_size", "alpha"]),
         ],
-        as_written,
+        store_unchanged,
     ),
-    same: &["Word2Vec"],
-    plan: planned::<Word2Vec>,
+    aliases: &["Word2Vec"],
+    plan: plan_arguments::<Word2Vec>,
 };
 
 #[derive(Deserialize)]
@@ -52,7 +91,7 @@ struct Word2Vec {
     columns: Vec<String>,
     lowercase: bool,
     pattern: Option<String>,
-    stop_words: Option<Several<String>>,
+    stop_words: Option<OneOrMany<String>>,
     vector_size: usize,
     window: u32,
     min_count: u64,
@@ -63,24 +102,26 @@ struct Word2Vec {
     learning_rate: f64,
 }
 
-impl Arguments for Word2Vec {
-    fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        let columns = texts(planner, &self.columns);
-        let analysis = analysis(planner, self.lowercase, self.pattern, self.stop_words, (1, 1));
-        let room = MOST_WORDS.min(MOST_NUMBERS / self.vector_size.saturating_mul(columns.len()).max(1));
-        let (most_words, is_said) = (self.max_terms.unwrap_or(room), self.max_terms.is_some());
-        if most_words > room {
-            let message = format!("the embeddings of {most_words} words per column would exceed the limit of {MOST_NUMBERS} values");
-            planner.error("max_terms", message, format!("set it to at most {room}, or lower `vector_size`"));
+impl StepArguments for Word2Vec {
+    fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        let columns = select_text_columns(planner, &self.columns);
+        let analysis = build_analysis(planner, self.lowercase, self.pattern, self.stop_words, (1, 1));
+        let capacity = MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / self.vector_size.saturating_mul(columns.len()).max(1));
+        let (most_words, limit_is_explicit) = (self.max_terms.unwrap_or(capacity), self.max_terms.is_some());
+        if most_words > capacity {
+            let message = format!(
+                "the embeddings of {most_words} words per column would exceed the limit of {MAX_VECTOR_COMPONENTS} values"
+            );
+            planner.error("max_terms", message, format!("set it to at most {capacity}, or lower `vector_size`"));
         }
-        let mut all = Vec::new();
+        let mut actions = Vec::new();
         for column in columns {
             planner.consume(&column);
             let outputs: Vec<String> = (1..=self.vector_size).map(|i| format!("{column}_{i}")).collect();
             for output in &outputs {
-                planner.add(Col::plain(output, Type::Float64));
+                planner.add(FeatureColumn::plain(output, FeatureType::Float64));
             }
-            let statistic = Statistic::WordVectors(Box::new(Asked {
+            let statistic = FeatureStatistic::WordVectors(Box::new(Word2VecParams {
                 column: column.clone(),
                 analysis: analysis.clone(),
                 size: self.vector_size,
@@ -93,24 +134,33 @@ impl Arguments for Word2Vec {
                 learning_rate: self.learning_rate,
                 seed: planner.job.seed,
             }));
-            let op = Op::Embed(Embed { column: column.clone(), analysis: analysis.clone(), vectors: Arc::default(), outputs });
-            all.push(Planned::learn("word2vec", statistic, vec![column], vec![op], move |op, facts| fit(op, facts, is_said)));
+            let op = FeatureOp::Embed(EmbeddingOp {
+                column: column.clone(),
+                analysis: analysis.clone(),
+                vectors: Arc::default(),
+                outputs,
+            });
+            actions.push(StepAction::fit_constants("word2vec", statistic, vec![column], vec![op], move |op, facts| {
+                fit(op, facts, limit_is_explicit)
+            }));
         }
-        all
+        actions
     }
 }
 
 /// Stores the trained embeddings in the operation. Warns if the vocabulary was truncated, unless the job set
 /// `max_terms` itself.
-fn fit(op: &mut Op, facts: &mut Facts<'_>, is_said: bool) -> Result<(), NotFitted> {
-    let Op::Embed(embed) = op else { return Ok(()) };
+fn fit(op: &mut FeatureOp, facts: &mut StepStatistics<'_>, limit_is_explicit: bool) -> Result<(), FeatureFitError> {
+    let FeatureOp::Embed(embed) = op else { return Ok(()) };
     let found = facts.word_vectors(&embed.column)?;
     let (kept, left_out) = (found.vectors.words().len(), found.left_out);
     embed.vectors = Arc::new(found.vectors.clone());
-    if left_out > 0 && !is_said {
-        let what =
-            format!("has embeddings for {kept} words, and {left_out} rarer words exceeded the size limit; lower `vector_size` to include more");
-        facts.warn(&embed.column, &what);
+    if left_out > 0 && !limit_is_explicit {
+        let warning = format!(
+            "has embeddings for {kept} words, and {left_out} rarer words exceeded the size limit; lower `vector_size` \
+                 to include more"
+        );
+        facts.warn(&embed.column, &warning);
     }
     Ok(())
 }

@@ -6,22 +6,22 @@
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
-use sheaf_learn::parameter::Unsaid;
+use sheaf_learn::parameter::ParameterDefault;
 
-use super::arguments::{Owner, arguments, schema_of};
-use crate::checks::{KINDS, Kind, called, no_look_ahead};
-use crate::file::Place;
-use crate::file::read::{Fields, Grammar, Reader, join};
-use crate::file::yaml::{Entry, Node, Yaml, shorten};
-use crate::{Check, Job, Rule, Severity};
+use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
+use crate::checks::{CheckDefinition, KINDS, find_check, no_look_ahead};
+use crate::file::SourceSpan;
+use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
+use crate::{CheckRule, CheckSeverity, CheckSpec, Job};
 
 /// Keys that every check accepts in addition to its kind.
-const OWN: &[&str] = &["name", "severity", "table", "where"];
+const COMMON_KEYS: &[&str] = &["name", "severity", "table", "where"];
 
 /// Reserved kinds of check, which are not supported yet.
-const LATER: &[&str] = &[];
+const RESERVED_KINDS: &[&str] = &[];
 
-const PEERS: &[(&str, &str)] = &[
+const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("filter", "write `where`"),
     ("level", "write `severity`"),
     ("distinct", "write `unique`"),
@@ -29,32 +29,39 @@ const PEERS: &[(&str, &str)] = &[
 ];
 
 /// The names of all kinds of check, plus the common keys.
-static KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| KINDS.iter().map(|kind| kind.name).chain(OWN.iter().copied()).collect());
+static KEYS: LazyLock<Vec<&str>> =
+    LazyLock::new(|| KINDS.iter().map(|kind| kind.name).chain(COMMON_KEYS.iter().copied()).collect());
 
 /// Keys that are accepted but not suggested: aliases of the kinds, and their parameters, which may be written next to
 /// the kind as in `{sql: SELECT …, max: 0}`.
-static UNDERSTOOD: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let of = |kind: &'static Kind| kind.same.iter().copied().chain(kind.keys.iter().map(|key| key.name));
+static HIDDEN_KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let of = |kind: &'static CheckDefinition| kind.aliases.iter().copied().chain(kind.keys.iter().map(|key| key.name));
     KINDS.iter().flat_map(of).collect()
 });
 
-fn grammar() -> Grammar {
-    Grammar { what: "a check", keys: &KEYS, hidden: &UNDERSTOOD, later: LATER, peers: PEERS }
+fn grammar() -> MapGrammar {
+    MapGrammar {
+        description: "a check",
+        keys: &KEYS,
+        hidden: &HIDDEN_KEYS,
+        reserved: RESERVED_KINDS,
+        migration_hints: MIGRATION_HINTS,
+    }
 }
 
 /// Reads the section.
-pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Check> {
-    if !matches!(node.value, Yaml::List(_)) {
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
+    if !matches!(node.value, YamlValue::List(_)) {
         reader.expected(node, "checks", "a list of checks").help("start each with a dash: `- {not_null: [column]}`");
         return Vec::new();
     }
-    let mut taken: Vec<(String, Place)> = Vec::new();
+    let mut taken: Vec<(String, SourceSpan)> = Vec::new();
     let mut unnamed = Vec::new();
     let mut checks = Vec::new();
     for (at, item) in reader.items(node, "checks") {
-        let Some((check, name)) = check(reader, item, &at) else { continue };
+        let Some((check, name)) = read_check(reader, item, &at) else { continue };
         match name {
-            Some(place) => explicit_name(reader, &check.name, place, &at, &mut taken),
+            Some(place) => register_explicit_name(reader, &check.name, place, &at, &mut taken),
             None => unnamed.push(checks.len()),
         }
         checks.push(check);
@@ -63,14 +70,21 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Check> {
     for index in unnamed {
         let base = checks[index].name.clone();
         let free = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base} #{n}") });
-        let name = free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the sequence of candidate names is infinite");
-        taken.push((name.clone(), Place::default()));
+        let name =
+            free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the sequence of candidate names is infinite");
+        taken.push((name.clone(), SourceSpan::default()));
         checks[index].name = name;
     }
     checks
 }
 
-fn explicit_name(reader: &mut Reader<'_>, name: &str, place: Place, at: &str, taken: &mut Vec<(String, Place)>) {
+fn register_explicit_name(
+    reader: &mut JobFileReader<'_>,
+    name: &str,
+    place: SourceSpan,
+    at: &str,
+    taken: &mut Vec<(String, SourceSpan)>,
+) {
     if let Some((_, first)) = taken.iter().find(|(t, _)| t == name) {
         let message = format!("duplicate check name `{}`; it is first used on line {}", shorten(name), first.line);
         reader.error(place, &format!("{at}.name"), message).help("give each check a unique name");
@@ -79,41 +93,41 @@ fn explicit_name(reader: &mut Reader<'_>, name: &str, place: Place, at: &str, ta
 }
 
 /// Parses one check. Also returns the location of its name, if the name was given explicitly.
-fn check(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<(Check, Option<Place>)> {
-    let node = &spelt_out(node);
+fn read_check(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<(CheckSpec, Option<SourceSpan>)> {
+    let node = &expand_shorthand(node);
     let fields = reader.fields(node, at, &grammar())?;
-    let severity = match fields.get("severity").map(|n| reader.word(n, &fields.at("severity"), &["fail", "warn"], &[])) {
-        None | Some(Some("fail")) => Some(Severity::Fail),
-        Some(Some(_)) => Some(Severity::Warn),
+    let severity = match fields.get("severity").map(|n| reader.keyword(n, &fields.path_of("severity"), &["fail", "warn"], &[])) {
+        None | Some(Some("fail")) => Some(CheckSeverity::Fail),
+        Some(Some(_)) => Some(CheckSeverity::Warn),
         Some(None) => None,
     };
-    let filter = fields.get("where").map(|n| reader.sql(n, &fields.at("where")));
-    let table = fields.get("table").map(|n| reader.name(n, &fields.at("table")));
-    let name = fields.get("name").map(|n| (reader.name(n, &fields.at("name")), reader.place(&fields.at("name"), n)));
-    let rule = rule(reader, &fields)?;
+    let filter = fields.get("where").map(|n| reader.sql(n, &fields.path_of("where")));
+    let table = fields.get("table").map(|n| reader.name(n, &fields.path_of("table")));
+    let name = fields.get("name").map(|n| (reader.name(n, &fields.path_of("name")), reader.place(&fields.path_of("name"), n)));
+    let rule = read_rule(reader, &fields)?;
     let (name, named_at) = match name {
         Some((name, place)) => (name?, Some(place)),
         None => (default_name(&rule), None),
     };
-    let (filter, table) = (all_or_none(filter)?, all_or_none(table)?);
+    let (filter, table) = (valid_or_absent(filter)?, valid_or_absent(table)?);
     // Omit the default table, so that the stored job is the same as before `table` was introduced.
     let table = table.filter(|table| table != "prepared");
-    Some((Check { name, severity: severity?, filter, table, rule }, named_at))
+    Some((CheckSpec { name, severity: severity?, filter, table, rule }, named_at))
 }
 
 /// Returns whether a check can be written without arguments.
-fn stands_alone(kind: &Kind) -> bool {
-    matches!(kind.keys[0].unsaid, Unsaid::Is(_))
+fn allows_no_arguments(kind: &CheckDefinition) -> bool {
+    matches!(kind.keys[0].default, ParameterDefault::Fixed(_))
 }
 
 /// Expands the shorthand `- no_look_ahead` to `- {no_look_ahead: {}}`.
-fn spelt_out(node: &Node) -> Node {
-    let Yaml::Scalar { text, .. } = &node.value else { return node.clone() };
-    match called(text).filter(|kind| stands_alone(kind)) {
+fn expand_shorthand(node: &YamlNode) -> YamlNode {
+    let YamlValue::Scalar { text, .. } = &node.value else { return node.clone() };
+    match find_check(text).filter(|kind| allows_no_arguments(kind)) {
         Some(_) => {
-            let nothing = Node { value: Yaml::Map(Vec::new()), ..node.clone() };
-            let entry = Entry { key: text.clone(), place: node.place, value: nothing };
-            Node { value: Yaml::Map(vec![entry]), ..node.clone() }
+            let nothing = YamlNode { value: YamlValue::Map(Vec::new()), ..node.clone() };
+            let entry = YamlEntry { key: text.clone(), place: node.place, value: nothing };
+            YamlNode { value: YamlValue::Map(vec![entry]), ..node.clone() }
         }
         None => node.clone(),
     }
@@ -121,43 +135,47 @@ fn spelt_out(node: &Node) -> Node {
 
 /// Adds a `no_look_ahead` check to a training job whose tables have `time` columns, unless the job configures one.
 /// Removes the check if it is disabled.
-pub fn by_itself(reader: &mut Reader<'_>, job: &mut Job) {
-    let is_one = |check: &Check| check.rule.kind == no_look_ahead::NAME;
-    let asked = job.checks.iter().any(is_one);
-    job.checks.retain(|check| !(is_one(check) && no_look_ahead::is_off(&check.rule.args)));
+pub fn add_implicit_checks(reader: &mut JobFileReader<'_>, job: &mut Job) {
+    let is_look_ahead = |check: &CheckSpec| check.rule.kind == no_look_ahead::NAME;
+    let configured = job.checks.iter().any(is_look_ahead);
+    job.checks.retain(|check| !(is_look_ahead(check) && no_look_ahead::is_disabled(&check.rule.args)));
     let timed = job.tables.iter().any(|table| table.time.is_some());
-    if asked || !timed || job.train.is_none() || job.model.is_some() {
+    if configured || !timed || job.train.is_none() || job.model.is_some() {
         return;
     }
     if job.columns.key.is_empty() {
         let place = reader.spans.get("tables").unwrap_or_default();
-        reader.note(place, "tables", "the check for look-ahead leakage is skipped because no key column is set (`columns: {key: …}`)");
+        reader.note(
+            place,
+            "tables",
+            "the check for look-ahead leakage is skipped because no key column is set (`columns: {key: …}`)",
+        );
         return;
     }
-    let Some(kind) = called(no_look_ahead::NAME) else { return };
-    let args: Map<String, Value> = kind.keys.iter().map(|key| (key.name.to_owned(), key.unsaid.value().into())).collect();
-    let rule = Rule { kind: kind.name.to_owned(), args: args.into() };
-    job.checks.push(Check { name: kind.name.to_owned(), severity: Severity::Fail, filter: None, table: None, rule });
+    let Some(kind) = find_check(no_look_ahead::NAME) else { return };
+    let args: Map<String, Value> = kind.keys.iter().map(|key| (key.name.to_owned(), key.default.value().into())).collect();
+    let rule = CheckRule { kind: kind.name.to_owned(), args: args.into() };
+    job.checks.push(CheckSpec { name: kind.name.to_owned(), severity: CheckSeverity::Fail, filter: None, table: None, rule });
 }
 
 /// Returns `None` if an optional value was given but is invalid.
-fn all_or_none(given: Option<Option<String>>) -> Option<Option<String>> {
+fn valid_or_absent(given: Option<Option<String>>) -> Option<Option<String>> {
     match given {
         Some(given) => given.map(Some),
         None => Some(None),
     }
 }
 
-fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
-    let kinds: Vec<(&Entry, &'static Kind)> = KINDS
+fn read_rule(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<CheckRule> {
+    let kinds: Vec<(&YamlEntry, &'static CheckDefinition)> = KINDS
         .iter()
-        .flat_map(|kind| std::iter::once(&kind.name).chain(kind.same).map(move |name| (name, kind)))
+        .flat_map(|kind| std::iter::once(&kind.name).chain(kind.aliases).map(move |name| (name, kind)))
         .filter_map(|(name, kind)| Some((fields.entry(name)?, kind)))
         .collect();
     let (entry, kind) = match kinds.as_slice() {
         [(entry, kind)] => (*entry, *kind),
         [] => {
-            if !fields.refused {
+            if !fields.has_rejected_key {
                 let message = format!("`{}` does not specify a kind of check", fields.path);
                 let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
                 reader.error(fields.place, &fields.path, message).help(format!("one of: {}", names.join(", ")));
@@ -170,16 +188,16 @@ fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
             return None;
         }
     };
-    let at = fields.at(kind.name);
+    let at = fields.path_of(kind.name);
     if entry.key != kind.name {
         reader.note(entry.place, &at, format!("`{}` is treated as `{}`", shorten(&entry.key), kind.name));
-        let place = reader.spans.get(&fields.at(&entry.key)).unwrap_or(entry.place);
+        let place = reader.spans.get(&fields.path_of(&entry.key)).unwrap_or(entry.place);
         reader.spans.insert(&at, place);
     }
-    let node = with_keys_beside(reader, fields, entry, kind)?;
-    let owner = Owner { name: kind.name, foreign: &[], later: &[] };
-    match (kind.keep)(arguments(reader, &owner, kind.keys, &node, &at)?) {
-        Ok(args) => Some(Rule { kind: kind.name.to_owned(), args }),
+    let node = merge_sibling_keys(reader, fields, entry, kind)?;
+    let owner = ArgumentOwner { name: kind.name, migration_hints: &[], reserved: &[] };
+    match (kind.normalize)(read_arguments(reader, &owner, kind.keys, &node, &at)?) {
+        Ok(args) => Some(CheckRule { kind: kind.name.to_owned(), args }),
         Err((key, message, hint)) => {
             let at = join(&at, key);
             let place = reader.spans.nearest(&at).unwrap_or(fields.place);
@@ -191,32 +209,39 @@ fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
 
 /// Returns the check's arguments, merged with any of its parameters that were written next to the kind instead of
 /// inside it.
-fn with_keys_beside(reader: &mut Reader<'_>, fields: &Fields<'_>, entry: &Entry, kind: &'static Kind) -> Option<Node> {
-    let mut beside: Vec<Entry> = Vec::new();
-    for name in UNDERSTOOD.iter().filter(|name| called(name).is_none()) {
-        let Some(found) = fields.entry(name).filter(|found| beside.iter().all(|known| known.key != found.key)) else { continue };
+fn merge_sibling_keys(
+    reader: &mut JobFileReader<'_>,
+    fields: &MapFields<'_>,
+    entry: &YamlEntry,
+    kind: &'static CheckDefinition,
+) -> Option<YamlNode> {
+    let mut siblings: Vec<YamlEntry> = Vec::new();
+    for name in HIDDEN_KEYS.iter().filter(|name| find_check(name).is_none()) {
+        let Some(found) = fields.entry(name).filter(|found| siblings.iter().all(|known| known.key != found.key)) else {
+            continue;
+        };
         if kind.keys.iter().all(|key| key.name != *name) {
             let message = format!("`{name}` is not a parameter of `{}`", kind.name);
             let keys: Vec<&str> = kind.keys.iter().map(|key| key.name).collect();
-            reader.error(found.place, &fields.at(name), message).help(format!("valid keys: {}", keys.join(", ")));
+            reader.error(found.place, &fields.path_of(name), message).help(format!("valid keys: {}", keys.join(", ")));
             return None;
         }
-        beside.push(found.clone());
+        siblings.push(found.clone());
     }
     let mut node = entry.value.clone();
-    if !beside.is_empty() {
+    if !siblings.is_empty() {
         let mut entries = match node.value {
-            Yaml::Map(entries) => entries,
-            _ => vec![Entry { key: kind.keys[0].name.to_owned(), place: entry.place, value: entry.value.clone() }],
+            YamlValue::Map(entries) => entries,
+            _ => vec![YamlEntry { key: kind.keys[0].name.to_owned(), place: entry.place, value: entry.value.clone() }],
         };
-        entries.append(&mut beside);
-        node.value = Yaml::Map(entries);
+        entries.append(&mut siblings);
+        node.value = YamlValue::Map(entries);
     }
     Some(node)
 }
 
 /// Returns the default name of a check, such as `range(amount, balance)` or `row_count`.
-fn default_name(rule: &Rule) -> String {
+fn default_name(rule: &CheckRule) -> String {
     let named = |key: &str| match rule.args.get(key) {
         Some(Value::Array(columns)) => Some(columns.iter().filter_map(Value::as_str).collect::<Vec<_>>()),
         Some(Value::String(column)) => Some(vec![column.as_str()]),
@@ -231,21 +256,24 @@ pub fn schema() -> Value {
     let kinds: Vec<Value> = KINDS.iter().map(|kind| json!({"required": [kind.name]})).collect();
     let mut properties = Map::new();
     for kind in KINDS {
-        let mut schema = schema_of(kind.keys);
+        let mut schema = arguments_schema(kind.keys);
         schema["description"] = kind.doc.into();
         properties.insert(kind.name.to_owned(), schema);
     }
-    for key in KINDS.iter().flat_map(|kind| kind.keys).filter(|key| key.unsaid != Unsaid::Needed) {
-        properties.insert(key.name.to_owned(), json!({"description": "A parameter of the check, which may also be written next to its kind"}));
+    for key in KINDS.iter().flat_map(|kind| kind.keys).filter(|key| key.default != ParameterDefault::Required) {
+        properties.insert(
+            key.name.to_owned(),
+            json!({"description": "A parameter of the check, which may also be written next to its kind"}),
+        );
     }
-    let own = json!({
+    let common = json!({
         "name": {"type": "string", "minLength": 1},
         "severity": {"enum": ["fail", "warn"], "default": "fail"},
         "table": {"type": "string", "minLength": 1, "default": "prepared"},
         "where": {"type": "string", "description": "Row-wise SQL condition that selects the rows to check"}
     });
-    properties.extend(own.as_object().cloned().unwrap_or_default());
-    let alone: Vec<&str> = KINDS.iter().filter(|kind| stands_alone(kind)).map(|kind| kind.name).collect();
-    let whole = json!({"type": "object", "oneOf": kinds, "additionalProperties": false, "properties": properties});
-    json!({"type": "array", "items": {"anyOf": [whole, {"enum": alone}]}})
+    properties.extend(common.as_object().cloned().unwrap_or_default());
+    let alone: Vec<&str> = KINDS.iter().filter(|kind| allows_no_arguments(kind)).map(|kind| kind.name).collect();
+    let full_form = json!({"type": "object", "oneOf": kinds, "additionalProperties": false, "properties": properties});
+    json!({"type": "array", "items": {"anyOf": [full_form, {"enum": alone}]}})
 }

@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 use sheaf_learn::target_transform::TargetTransform;
 
-use crate::Roles;
+use crate::ColumnRoles;
 
 use super::columns_schema;
-use crate::file::read::{Fields, Grammar, Reader};
-use crate::file::yaml::Node;
+use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::yaml::YamlNode;
 
-const COLUMNS: Grammar = Grammar {
-    what: "`columns`",
+const COLUMNS: MapGrammar = MapGrammar {
+    description: "`columns`",
     keys: &[
         "target",
         "target_transform",
@@ -25,8 +25,8 @@ const COLUMNS: Grammar = Grammar {
         "ignore",
     ],
     hidden: &[],
-    later: &["user", "item"],
-    peers: &[
+    reserved: &["user", "item"],
+    migration_hints: &[
         ("label", "write `target`"),
         ("labelCol", "write `target`"),
         ("labels", "write `target`"),
@@ -45,8 +45,16 @@ const COLUMNS: Grammar = Grammar {
         ("query_id", "write `query`"),
         ("group_column", "write `query`: the column that groups the rows that are ranked together"),
         ("pos_label", "write `positive`"),
-        ("features", "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select a subset"),
-        ("featuresCol", "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select a subset"),
+        (
+            "features",
+            "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select \
+             a subset",
+        ),
+        (
+            "featuresCol",
+            "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select \
+             a subset",
+        ),
         ("exclude", "write `ignore`"),
         ("drop", "write `ignore`"),
         ("cat_features", "write `categorical`"),
@@ -54,39 +62,39 @@ const COLUMNS: Grammar = Grammar {
 };
 
 /// Reads the section.
-pub fn read(reader: &mut Reader<'_>, node: &Node) -> Roles {
-    let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return Roles::default() };
-    let roles = Roles {
-        target: one(reader, &fields, "target"),
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
+    let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return ColumnRoles::default() };
+    let roles = ColumnRoles {
+        target: read_single_role(reader, &fields, "target"),
         target_transform: fields.get("target_transform").and_then(|n| target_transform(reader, n)),
         positive: fields.get("positive").and_then(|n| positive(reader, n)),
-        key: several(reader, &fields, "key"),
-        time: one(reader, &fields, "time"),
-        group: one(reader, &fields, "group"),
-        query: one(reader, &fields, "query"),
-        weight: one(reader, &fields, "weight"),
-        offset: one(reader, &fields, "offset"),
-        categorical: several(reader, &fields, "categorical"),
-        ignore: several(reader, &fields, "ignore"),
+        key: read_list_role(reader, &fields, "key"),
+        time: read_single_role(reader, &fields, "time"),
+        group: read_single_role(reader, &fields, "group"),
+        query: read_single_role(reader, &fields, "query"),
+        weight: read_single_role(reader, &fields, "weight"),
+        offset: read_single_role(reader, &fields, "offset"),
+        categorical: read_list_role(reader, &fields, "categorical"),
+        ignore: read_list_role(reader, &fields, "ignore"),
     };
-    conflicts(reader, &roles);
+    validate_role_conflicts(reader, &roles);
     roles
 }
 
-fn one(reader: &mut Reader<'_>, fields: &Fields<'_>, role: &str) -> Option<String> {
-    fields.get(role).and_then(|n| reader.name(n, &fields.at(role)))
+fn read_single_role(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, role: &str) -> Option<String> {
+    fields.get(role).and_then(|n| reader.name(n, &fields.path_of(role)))
 }
 
-fn several(reader: &mut Reader<'_>, fields: &Fields<'_>, role: &str) -> Vec<String> {
-    fields.get(role).and_then(|n| reader.names(n, &fields.at(role))).unwrap_or_default()
+fn read_list_role(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, role: &str) -> Vec<String> {
+    fields.get(role).and_then(|n| reader.names(n, &fields.path_of(role))).unwrap_or_default()
 }
 
-fn target_transform(reader: &mut Reader<'_>, node: &Node) -> Option<TargetTransform> {
-    let name = reader.word(node, "columns.target_transform", &TargetTransform::ALL.map(TargetTransform::name), &[])?;
+fn target_transform(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<TargetTransform> {
+    let name = reader.keyword(node, "columns.target_transform", &TargetTransform::ALL.map(TargetTransform::name), &[])?;
     TargetTransform::ALL.into_iter().find(|transform| transform.name() == name)
 }
 
-fn positive(reader: &mut Reader<'_>, node: &Node) -> Option<Value> {
+fn positive(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<Value> {
     let value = reader.json(node, "columns.positive")?;
     if value.is_object() || value.is_array() {
         reader.expected(node, "columns.positive", "a single value of the target");
@@ -96,7 +104,7 @@ fn positive(reader: &mut Reader<'_>, node: &Node) -> Option<Value> {
 }
 
 /// Records an error if the target, weight or offset column also has another role.
-pub fn conflicts(reader: &mut Reader<'_>, roles: &Roles) {
+pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRoles) {
     let singles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
     let others = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query)];
     let lists = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];

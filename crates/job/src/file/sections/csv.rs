@@ -3,14 +3,14 @@
 use serde_json::{Value, json};
 
 use crate::csv::{CsvOptions, DateOrder};
-use crate::file::read::{Fields, Grammar, Reader};
-use crate::file::yaml::{Node, Yaml, shorten};
+use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::yaml::{YamlNode, YamlValue, shorten};
 
 /// Valid values of `dates`, the order of day and month.
 const DATES: &[&str] = &["dmy", "mdy"];
 
-const CSV: Grammar = Grammar {
-    what: "`csv`",
+const CSV: MapGrammar = MapGrammar {
+    description: "`csv`",
     keys: &[
         "delimiter",
         "header",
@@ -26,8 +26,8 @@ const CSV: Grammar = Grammar {
         "dates",
     ],
     hidden: &[],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("sep", "write `delimiter`"),
         ("separator", "write `delimiter`"),
         ("na_values", "write `null`"),
@@ -44,41 +44,43 @@ const CSV: Grammar = Grammar {
 };
 
 /// Reads the section.
-pub fn read(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<CsvOptions> {
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<CsvOptions> {
     let fields = reader.fields(node, at, &CSV)?;
     let mut options = CsvOptions::default();
-    if let Some(header) = fields.get("header").and_then(|n| reader.boolean(n, &fields.at("header"))) {
+    if let Some(header) = fields.get("header").and_then(|n| reader.boolean(n, &fields.path_of("header"))) {
         options.header = header;
     }
     if let Some(node) = fields.get("null") {
-        options.null = texts(reader, node, &fields.at("null"));
+        options.null = read_raw_strings(reader, node, &fields.path_of("null"));
     }
     if let Some(node) = fields.get("points") {
-        options.points = texts(reader, node, &fields.at("points"));
+        options.points = read_raw_strings(reader, node, &fields.path_of("points"));
     }
-    options.delimiter = character(
+    options.delimiter = read_character(
         reader,
         &fields,
         "delimiter",
         "a valid delimiter",
         "use one ASCII character other than a quote or a line break; write a tab as \"\\t\"",
     );
-    options.quote = character(reader, &fields, "quote", "a valid quote character", "one ASCII character, such as \"'\"");
-    options.escape = character(reader, &fields, "escape", "a valid escape character", "one ASCII character, such as \"\\\\\"");
-    options.comment = character(reader, &fields, "comment", "a valid comment character", "one ASCII character, such as \"#\"");
-    options.decimal = character(reader, &fields, "decimal", "a valid decimal separator", "write \",\" or \".\"");
+    options.quote = read_character(reader, &fields, "quote", "a valid quote character", "one ASCII character, such as \"'\"");
+    options.escape =
+        read_character(reader, &fields, "escape", "a valid escape character", "one ASCII character, such as \"\\\\\"");
+    options.comment =
+        read_character(reader, &fields, "comment", "a valid comment character", "one ASCII character, such as \"#\"");
+    options.decimal = read_character(reader, &fields, "decimal", "a valid decimal separator", "write \",\" or \".\"");
     options.thousands =
-        character(reader, &fields, "thousands", "a valid thousands separator", "one character, such as \",\" or \" \"");
+        read_character(reader, &fields, "thousands", "a valid thousands separator", "one character, such as \",\" or \" \"");
     if let Some(node) = fields.get("skip") {
-        let at = fields.at("skip");
+        let at = fields.path_of("skip");
         match reader.number(node, &at) {
             Some(lines) if lines >= 0.0 && lines.fract() == 0.0 && lines <= 1e6 => options.skip = Some(lines as u32),
             Some(_) => drop(reader.expected(node, &at, "a number of lines")),
             None => {}
         }
     }
-    options.encoding = fields.get("encoding").and_then(|node| reader.text(node, &fields.at("encoding")));
-    if let Some(word) = fields.get("dates").and_then(|node| reader.word(node, &fields.at("dates"), DATES, &[])) {
+    options.encoding = fields.get("encoding").and_then(|node| reader.text(node, &fields.path_of("encoding")));
+    if let Some(word) = fields.get("dates").and_then(|node| reader.keyword(node, &fields.path_of("dates"), DATES, &[])) {
         options.dates = [DateOrder::Dmy, DateOrder::Mdy].into_iter().find(|order| order.name() == word);
     }
     if options.decimal.is_some() && options.decimal == options.thousands {
@@ -89,13 +91,13 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<CsvOptions
 }
 
 /// Reads one or more scalars as their source text, so that `null: -999` is the string `-999`.
-fn texts(reader: &mut Reader<'_>, node: &Node, at: &str) -> Vec<String> {
-    let scalar = |node: &Node| match &node.value {
-        Yaml::Scalar { text, .. } => Some(text.clone()),
-        Yaml::List(_) | Yaml::Map(_) => None,
+fn read_raw_strings(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Vec<String> {
+    let scalar = |node: &YamlNode| match &node.value {
+        YamlValue::Scalar { text, .. } => Some(text.clone()),
+        YamlValue::List(_) | YamlValue::Map(_) => None,
     };
     let found = match &node.value {
-        Yaml::List(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>(),
+        YamlValue::List(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>(),
         _ => scalar(node).map(|text| vec![text]),
     };
     found.unwrap_or_else(|| {
@@ -104,13 +106,13 @@ fn texts(reader: &mut Reader<'_>, node: &Node, at: &str) -> Vec<String> {
     })
 }
 
-fn character(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str, what: &str, help: &str) -> Option<char> {
+fn read_character(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str, what: &str, help: &str) -> Option<char> {
     let node = fields.get(key)?;
-    let at = fields.at(key);
+    let at = fields.path_of(key);
     let text = reader.text(node, &at)?;
     let mut characters = text.chars();
     if let (Some(one), None) = (characters.next(), characters.next())
-        && fits(key, one)
+        && is_valid_character(key, one)
     {
         return Some(one);
     }
@@ -119,7 +121,7 @@ fn character(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str, what: &str
     None
 }
 
-fn fits(key: &str, one: char) -> bool {
+fn is_valid_character(key: &str, one: char) -> bool {
     let ascii = one.is_ascii() && !matches!(one, '\n' | '\r');
     match key {
         "delimiter" => ascii && one != '"',

@@ -2,59 +2,63 @@
 //! binary classifier.
 
 use serde_json::{Value, json};
-use sheaf_learn::decision::calibration::Method;
-use sheaf_learn::decision::threshold::Threshold;
+use sheaf_learn::decision::calibration::CalibrationMethod;
+use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::metrics;
-use sheaf_learn::task::Task;
+use sheaf_learn::task::PredictionTask;
 
-use super::evaluate::named;
-use crate::file::read::{Grammar, Reader};
-use crate::file::yaml::{Node, Yaml};
-use crate::{Evaluate, Job, Split};
+use super::evaluate::read_metric_name;
+use crate::file::read::{JobFileReader, MapGrammar};
+use crate::file::yaml::{YamlNode, YamlValue};
+use crate::{EvaluateSpec, Job, SplitSpec};
 
 /// Calibration methods. `sigmoid` is scikit-learn's name for Platt scaling.
 pub const CALIBRATIONS: &[&str] = &["isotonic", "platt", "sigmoid"];
 
-const AT: &str = "evaluate.threshold";
+const THRESHOLD_PATH: &str = "evaluate.threshold";
 
-const THRESHOLD: Grammar = Grammar {
-    what: "a threshold",
+const THRESHOLD: MapGrammar = MapGrammar {
+    description: "a threshold",
     keys: &["maximize", "minimize", "precision", "recall", "costs"],
     hidden: &[],
-    later: &[],
-    peers: &[("metric", "write `maximize`"), ("scoring", "write `maximize`")],
+    reserved: &[],
+    migration_hints: &[("metric", "write `maximize`"), ("scoring", "write `maximize`")],
 };
 
-const COSTS: Grammar = Grammar {
-    what: "`costs`",
+const COSTS: MapGrammar = MapGrammar {
+    description: "`costs`",
     keys: &["false_positive", "false_negative"],
-    peers: &[("fp", "write `false_positive`"), ("fn", "write `false_negative`")],
+    migration_hints: &[("fp", "write `false_positive`"), ("fn", "write `false_negative`")],
     ..THRESHOLD
 };
 
-pub fn calibrate(reader: &mut Reader<'_>, node: &Node) -> Option<Method> {
-    let word = reader.word(node, "evaluate.calibrate", CALIBRATIONS, &[])?;
-    Some(if word == "isotonic" { Method::Isotonic } else { Method::Platt })
+pub fn read_calibration(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<CalibrationMethod> {
+    let word = reader.keyword(node, "evaluate.calibrate", CALIBRATIONS, &[])?;
+    Some(if word == "isotonic" { CalibrationMethod::Isotonic } else { CalibrationMethod::Platt })
 }
 
-pub fn threshold(reader: &mut Reader<'_>, node: &Node, evaluate: &Evaluate) -> Option<Threshold> {
-    let Yaml::Map(entries) = &node.value else { return share(reader, node, AT).map(Threshold::At) };
-    let fields = reader.fields(node, AT, &THRESHOLD).filter(|fields| !fields.refused)?;
+pub fn read_threshold(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &EvaluateSpec) -> Option<ThresholdCriterion> {
+    let YamlValue::Map(entries) = &node.value else {
+        return read_fraction(reader, node, THRESHOLD_PATH).map(ThresholdCriterion::At);
+    };
+    let fields = reader.fields(node, THRESHOLD_PATH, &THRESHOLD).filter(|fields| !fields.has_rejected_key)?;
     let [entry] = &entries[..] else {
-        reader.error_at(AT, "`evaluate.threshold` must have exactly one criterion").help(format!("write one of: {}", THRESHOLD.keys.join(", ")));
+        reader
+            .error_at(THRESHOLD_PATH, "`evaluate.threshold` must have exactly one criterion")
+            .help(format!("write one of: {}", THRESHOLD.keys.join(", ")));
         return None;
     };
-    let (node, at) = (&entry.value, &fields.at(&entry.key));
+    let (node, at) = (&entry.value, &fields.path_of(&entry.key));
     match entry.key.as_str() {
-        "maximize" => of_decisions(reader, node, at, evaluate).map(Threshold::Maximize),
-        "minimize" => of_decisions(reader, node, at, evaluate).map(Threshold::Minimize),
-        "precision" => share(reader, node, at).map(Threshold::Precision),
-        "recall" => share(reader, node, at).map(Threshold::Recall),
+        "maximize" => read_threshold_metric(reader, node, at, evaluate).map(ThresholdCriterion::Maximize),
+        "minimize" => read_threshold_metric(reader, node, at, evaluate).map(ThresholdCriterion::Minimize),
+        "precision" => read_fraction(reader, node, at).map(ThresholdCriterion::Precision),
+        "recall" => read_fraction(reader, node, at).map(ThresholdCriterion::Recall),
         _ => costs(reader, node, at),
     }
 }
 
-fn share(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<f64> {
+fn read_fraction(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<f64> {
     let share = Some(reader.number(node, at)?).filter(|share| (0.0..=1.0).contains(share));
     if share.is_none() {
         reader.expected(node, at, "a number from 0 to 1");
@@ -63,9 +67,10 @@ fn share(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<f64> {
 }
 
 /// Reads the name of a metric, which must depend on the decision threshold.
-fn of_decisions(reader: &mut Reader<'_>, node: &Node, at: &str, evaluate: &Evaluate) -> Option<String> {
-    let name = named(reader, node, at, evaluate)?;
-    let known: Vec<&str> = metrics::of(Task::Binary).filter(|m| m.of_decisions().is_some()).map(|m| m.name).collect();
+fn read_threshold_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, evaluate: &EvaluateSpec) -> Option<String> {
+    let name = read_metric_name(reader, node, at, evaluate)?;
+    let known: Vec<&str> =
+        metrics::metrics_for_task(PredictionTask::Binary).filter(|m| m.confusion_fn().is_some()).map(|m| m.name).collect();
     if evaluate.is_built_in(&name) && !known.contains(&name.as_str()) {
         let hint = format!("use a custom metric, or one of: {}", known.join(", "));
         reader.error_at(at, format!("`{name}` does not depend on the decision threshold")).help(hint);
@@ -73,32 +78,33 @@ fn of_decisions(reader: &mut Reader<'_>, node: &Node, at: &str, evaluate: &Evalu
     Some(name)
 }
 
-fn costs(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Threshold> {
-    let fields = reader.fields(node, at, &COSTS).filter(|fields| !fields.refused)?;
+fn costs(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<ThresholdCriterion> {
+    let fields = reader.fields(node, at, &COSTS).filter(|fields| !fields.has_rejected_key)?;
     let mut cost = |key: &str| {
-        let cost = fields.get(key).map_or(Some(0.0), |node| reader.number(node, &fields.at(key)))?;
+        let cost = fields.get(key).map_or(Some(0.0), |node| reader.number(node, &fields.path_of(key)))?;
         if cost <= 0.0 {
             let hint = "write `costs: {false_positive: 5, false_negative: 40}`";
-            reader.error_at(&fields.at(key), format!("`{key}` must be a cost greater than 0")).help(hint);
+            reader.error_at(&fields.path_of(key), format!("`{key}` must be a cost greater than 0")).help(hint);
         }
         Some(cost)
     };
-    Some(Threshold::Costs { false_positive: cost("false_positive")?, false_negative: cost("false_negative")? })
+    Some(ThresholdCriterion::Costs { false_positive: cost("false_positive")?, false_negative: cost("false_negative")? })
 }
 
 /// Checks that calibration and threshold settings appear only in a job that trains a model, and that there are held-out
 /// rows to fit them on.
-pub fn whole(reader: &mut Reader<'_>, job: &Job) {
+pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
     let at = match (&job.evaluate.calibrate, &job.evaluate.threshold) {
         (Some(_), _) => "evaluate.calibrate",
-        (None, Some(_)) => AT,
+        (None, Some(_)) => THRESHOLD_PATH,
         (None, None) => return,
     };
     if job.model.is_some() {
         reader
             .error_at(at, format!("`{at}` cannot be used with `model`, because an existing model cannot be changed"))
             .help("set it in the job that trains the model");
-    } else if job.evaluate.chooses() && job.folds().is_none() && !job.split.as_ref().is_some_and(Split::has_validation) {
+    } else if job.evaluate.needs_holdout() && job.folds().is_none() && !job.split.as_ref().is_some_and(SplitSpec::has_validation)
+    {
         let message = format!("`{at}` requires validation rows or cross-validation folds, but the job has neither");
         reader.error_at(at, message).help("add `validation: 0.1` or `folds: 5` to `split`");
     }

@@ -5,13 +5,13 @@
 
 use serde_json::{Value, json};
 
-use crate::Table;
-use crate::features::zone::{Zone, suggest_zone};
-use crate::file::Place;
-use crate::file::read::{Fields, Grammar, Reader, join};
+use crate::TableSpec;
+use crate::features::zone::{TimeZoneSpec, suggest_zone};
+use crate::file::SourceSpan;
+use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{Entry, Node, Yaml, shorten};
-use crate::history::{EventFeature, EventSource, HistorySpec, Lookback, NAME, TimedTable};
+use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
+use crate::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
 
 const ROWS: &str = "rows";
 const BY: &str = "by";
@@ -19,13 +19,13 @@ const WINDOWS: &str = "windows";
 const ZONE: &str = "zone";
 
 /// A function that computes a feature from the events of an entity.
-struct Function {
+struct EventFunction {
     name: &'static str,
-    takes: Takes,
+    argument: FunctionArgument,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
+enum FunctionArgument {
     /// Takes `true`, and counts the events in each window.
     Events,
     /// Takes columns, and aggregates each over each window.
@@ -38,24 +38,24 @@ enum Takes {
     Lags,
 }
 
-const FUNCTIONS: &[Function] = &[
-    Function { name: "count", takes: Takes::Events },
-    Function { name: "distinct", takes: Takes::Columns },
-    Function { name: "sum", takes: Takes::Columns },
-    Function { name: "mean", takes: Takes::Columns },
-    Function { name: "min", takes: Takes::Columns },
-    Function { name: "max", takes: Takes::Columns },
-    Function { name: "last", takes: Takes::Latest },
-    Function { name: "since", takes: Takes::Since },
-    Function { name: "lag", takes: Takes::Lags },
+const FUNCTIONS: &[EventFunction] = &[
+    EventFunction { name: "count", argument: FunctionArgument::Events },
+    EventFunction { name: "distinct", argument: FunctionArgument::Columns },
+    EventFunction { name: "sum", argument: FunctionArgument::Columns },
+    EventFunction { name: "mean", argument: FunctionArgument::Columns },
+    EventFunction { name: "min", argument: FunctionArgument::Columns },
+    EventFunction { name: "max", argument: FunctionArgument::Columns },
+    EventFunction { name: "last", argument: FunctionArgument::Latest },
+    EventFunction { name: "since", argument: FunctionArgument::Since },
+    EventFunction { name: "lag", argument: FunctionArgument::Lags },
 ];
 
-const EVENTS: Grammar = Grammar {
-    what: "an event table in `history`",
+const EVENTS: MapGrammar = MapGrammar {
+    description: "an event table in `history`",
     keys: &["count", "distinct", "sum", "mean", "min", "max", "last", "since", "lag", "where", BY, WINDOWS],
     hidden: &[],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("nunique", "write `distinct`"),
         ("count_distinct", "write `distinct`"),
         ("avg", "write `mean`"),
@@ -71,16 +71,18 @@ const EVENTS: Grammar = Grammar {
 };
 
 /// Section-level settings that each event table inherits unless it overrides them.
-struct Common {
+struct SectionDefaults {
     by: Vec<String>,
-    windows: Vec<Lookback>,
+    windows: Vec<LookbackWindow>,
 }
 
 /// Parses the section into a view. `tables` are the job's tables.
-pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]) -> Option<Table> {
+pub fn read(reader: &mut JobFileReader<'_>, place: SourceSpan, node: &YamlNode, tables: &[TableSpec]) -> Option<TableSpec> {
     let entries = reader.entries(node, NAME)?;
     if tables.iter().any(|table| table.name == NAME) {
-        reader.error(place, NAME, "a table named `history` already exists").help("rename the table: this section creates a view with that name");
+        reader
+            .error(place, NAME, "a table named `history` already exists")
+            .help("rename the table: this section creates a view with that name");
         return None;
     }
     let find = |key: &str| entries.iter().find(|entry| entry.key == key && !entry.value.is_null());
@@ -97,24 +99,27 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
     );
     let (rows, by) = (rows?, by?);
     let name = reader.name(&rows.value, &join(NAME, ROWS))?;
-    let (rows, time) = timed(reader, rows.place, &join(NAME, ROWS), &name, tables)?;
+    let (rows, time) = find_timed_table(reader, rows.place, &join(NAME, ROWS), &name, tables)?;
     let by = reader.names(&by.value, &join(NAME, BY))?;
     let windows = match find(WINDOWS) {
-        Some(entry) => windows(reader, &entry.value, &join(NAME, WINDOWS), true)?,
-        None => vec![Lookback::all()],
+        Some(entry) => read_windows(reader, &entry.value, &join(NAME, WINDOWS), true)?,
+        None => vec![LookbackWindow::all()],
     };
-    let common = Common { by, windows };
+    let common = SectionDefaults { by, windows };
     // An event table may also be named `zone`. In that case the value is a map.
-    let is_zone = |entry: &Entry| entry.key == ZONE && !matches!(entry.value.value, Yaml::Map(_));
+    let is_zone = |entry: &YamlEntry| entry.key == ZONE && !matches!(entry.value.value, YamlValue::Map(_));
     let zone = match find(ZONE).filter(|entry| is_zone(entry)) {
         Some(entry) => Some(read_zone(reader, &entry.value)?),
         None => None,
     };
     let is_source =
-        |entry: &&Entry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
-    let sources: Vec<_> = entries.iter().filter(is_source).map(|entry| events(reader, entry, &common, tables)).collect();
+        |entry: &&YamlEntry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
+    let sources: Vec<_> =
+        entries.iter().filter(is_source).map(|entry| read_event_source(reader, entry, &common, tables)).collect();
     if sources.is_empty() {
-        reader.error(place, NAME, "`history` has no event tables").help("add an event table and its features: `sessions: {count: true}`");
+        reader
+            .error(place, NAME, "`history` has no event tables")
+            .help("add an event table and its features: `sessions: {count: true}`");
         return None;
     }
     reader.spans.insert(join("tables", NAME), place);
@@ -129,10 +134,10 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
     }
 }
 
-fn read_zone(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
+fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> {
     let at = join(NAME, ZONE);
     let zone = reader.name(node, &at)?;
-    if Zone::read(&zone).is_none() {
+    if TimeZoneSpec::parse(&zone).is_none() {
         let place = reader.place(&at, node);
         reader.error(place, &at, format!("unknown time zone `{}`", shorten(&zone))).help(suggest_zone(&zone));
         return None;
@@ -141,7 +146,13 @@ fn read_zone(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
 }
 
 /// Looks up a table and its `time` column. Records an error if either is missing.
-fn timed<'t>(reader: &mut Reader<'_>, place: Place, at: &str, name: &str, tables: &'t [Table]) -> Option<(&'t Table, &'t str)> {
+fn find_timed_table<'t>(
+    reader: &mut JobFileReader<'_>,
+    place: SourceSpan,
+    at: &str,
+    name: &str,
+    tables: &'t [TableSpec],
+) -> Option<(&'t TableSpec, &'t str)> {
     let Some(table) = tables.iter().find(|table| table.name == name) else {
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let hint = did_you_mean(name, &known);
@@ -159,12 +170,12 @@ fn timed<'t>(reader: &mut Reader<'_>, place: Place, at: &str, name: &str, tables
 }
 
 /// Reads a list of durations. `may_be_all` also allows the unbounded window `all`.
-fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> Option<Vec<Lookback>> {
+fn read_windows(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, may_be_all: bool) -> Option<Vec<LookbackWindow>> {
     let names = reader.names(node, at)?;
     let mut out = Vec::new();
     for name in names {
-        let all = (may_be_all && name == "all").then(Lookback::all);
-        let Some(window) = all.or_else(|| Lookback::parse(&name)) else {
+        let all = (may_be_all && name == "all").then(LookbackWindow::all);
+        let Some(window) = all.or_else(|| LookbackWindow::parse(&name)) else {
             let place = reader.place(at, node);
             let examples =
                 if may_be_all { "write `30d`, `12h`, `15min`, `90s`, `2w` or `all`" } else { "write `7d`, `12h` or `15min`" };
@@ -178,38 +189,43 @@ fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> 
 }
 
 /// Reads a table of events and its features.
-fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Table]) -> Option<EventSource> {
+fn read_event_source(
+    reader: &mut JobFileReader<'_>,
+    entry: &YamlEntry,
+    common: &SectionDefaults,
+    tables: &[TableSpec],
+) -> Option<EventSource> {
     let at = join(NAME, &entry.key);
-    let (table, time) = timed(reader, entry.place, &at, &entry.key, tables)?;
+    let (table, time) = find_timed_table(reader, entry.place, &at, &entry.key, tables)?;
     let fields = reader.fields(&entry.value, &at, &EVENTS)?;
     let by = match fields.get(BY) {
-        Some(node) => reader.names(node, &fields.at(BY))?,
+        Some(node) => reader.names(node, &fields.path_of(BY))?,
         None => common.by.clone(),
     };
     if by.len() != common.by.len() {
-        let place = reader.place(&fields.at(BY), &entry.value);
+        let place = reader.place(&fields.path_of(BY), &entry.value);
         reader.error(
             place,
-            &fields.at(BY),
+            &fields.path_of(BY),
             format!("`{}` is a list of {} columns, but `history.by` has {}", by.join(", "), by.len(), common.by.len()),
         );
         return None;
     }
     let windows = match fields.get(WINDOWS) {
-        Some(node) => windows(reader, node, &fields.at(WINDOWS), true)?,
+        Some(node) => read_windows(reader, node, &fields.path_of(WINDOWS), true)?,
         None => common.windows.clone(),
     };
     let filter = match fields.get("where") {
-        Some(node) => Some(reader.sql(node, &fields.at("where"))?),
+        Some(node) => Some(reader.sql(node, &fields.path_of("where"))?),
         None => None,
     };
-    let (mut features, mut asked) = (Vec::new(), false);
+    let (mut features, mut has_function) = (Vec::new(), false);
     for function in FUNCTIONS {
         let Some(node) = fields.get(function.name) else { continue };
-        said(reader, node, &fields, function, &windows, &mut features)?;
-        asked = true;
+        read_function(reader, node, &fields, function, &windows, &mut features)?;
+        has_function = true;
     }
-    if !asked {
+    if !has_function {
         let names: Vec<&str> = FUNCTIONS.iter().map(|function| function.name).collect();
         reader
             .error(entry.place, &at, format!("no features are requested for table `{}`", table.name))
@@ -220,20 +236,22 @@ fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Tab
 }
 
 /// Reads the argument of one function and appends the resulting features.
-fn said(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    fields: &Fields<'_>,
-    function: &Function,
-    windows: &[Lookback],
+fn read_function(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    fields: &MapFields<'_>,
+    function: &EventFunction,
+    windows: &[LookbackWindow],
     features: &mut Vec<EventFeature>,
 ) -> Option<()> {
-    let at = fields.at(function.name);
-    match function.takes {
-        Takes::Events if reader.boolean(node, &at)? => features.extend(windows.iter().cloned().map(EventFeature::Count)),
-        Takes::Since if reader.boolean(node, &at)? => features.push(EventFeature::Since),
-        Takes::Events | Takes::Since => {}
-        Takes::Columns => {
+    let at = fields.path_of(function.name);
+    match function.argument {
+        FunctionArgument::Events if reader.boolean(node, &at)? => {
+            features.extend(windows.iter().cloned().map(EventFeature::Count))
+        }
+        FunctionArgument::Since if reader.boolean(node, &at)? => features.push(EventFeature::Since),
+        FunctionArgument::Events | FunctionArgument::Since => {}
+        FunctionArgument::Columns => {
             for column in reader.names(node, &at)? {
                 features.extend(windows.iter().map(|window| EventFeature::Aggregate {
                     function: function.name.to_owned(),
@@ -242,14 +260,14 @@ fn said(
                 }));
             }
         }
-        Takes::Latest => features.extend(reader.names(node, &at)?.into_iter().map(EventFeature::Last)),
-        Takes::Lags => {
-            if !matches!(node.value, Yaml::Map(_)) {
+        FunctionArgument::Latest => features.extend(reader.names(node, &at)?.into_iter().map(EventFeature::Last)),
+        FunctionArgument::Lags => {
+            if !matches!(node.value, YamlValue::Map(_)) {
                 reader.expected(node, &at, "a map from columns to lag durations").help("write `lag: {units: [1d, 7d]}`");
                 return None;
             }
             for column in reader.entries(node, &at)? {
-                let lags = self::windows(reader, &column.value, &join(&at, &column.key), false)?;
+                let lags = self::read_windows(reader, &column.value, &join(&at, &column.key), false)?;
                 features.extend(lags.into_iter().map(|by| EventFeature::Lag { column: column.key.clone(), by }));
             }
         }
@@ -264,10 +282,10 @@ pub fn schema() -> Value {
         "description": "Lookback windows before each row: 30d, 12h, 15min, 90s, 2w, all",
         "oneOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}]
     });
-    let argument = |function: &Function| match function.takes {
-        Takes::Events | Takes::Since => json!({"type": "boolean"}),
-        Takes::Columns | Takes::Latest => columns.clone(),
-        Takes::Lags => json!({
+    let argument = |function: &EventFunction| match function.argument {
+        FunctionArgument::Events | FunctionArgument::Since => json!({"type": "boolean"}),
+        FunctionArgument::Columns | FunctionArgument::Latest => columns.clone(),
+        FunctionArgument::Lags => json!({
             "type": "object",
             "description": "Lag durations by column",
             "minProperties": 1,

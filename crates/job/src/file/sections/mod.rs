@@ -9,11 +9,11 @@ pub mod evaluate;
 pub mod features;
 pub mod history;
 mod limits;
+mod model_analysis;
 mod monitor;
 pub mod predict;
 pub mod publish;
-mod scrutiny;
-mod space;
+mod search_space;
 pub mod split;
 pub mod steps;
 pub mod tables;
@@ -21,27 +21,27 @@ pub mod train;
 pub mod tune;
 
 use serde_json::{Value, json};
-use sheaf_learn::parameter::Range;
+use sheaf_learn::parameter::ParameterRange;
 use sheaf_learn::registry;
 
-use crate::{FOLDS, Job, Split, TimeSplit};
+use crate::{FOLDS, Job, SplitSpec, TimeSplit};
 
 use super::params;
-use super::read::{Fields, Grammar, Reader};
-use super::yaml::Node;
+use super::read::{JobFileReader, MapFields, MapGrammar};
+use super::yaml::YamlNode;
 
-const FLAG: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";
+const CLI_FLAG_HINT: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";
 
 /// The keys of a job.
-pub const JOB: Grammar = Grammar {
-    what: "a job",
+pub const JOB: MapGrammar = MapGrammar {
+    description: "a job",
     keys: &[
         "version", "name", "seed", "params", "model", "tables", "history", "prepare", "columns", "checks", "split", "features",
         "train", "tune", "evaluate", "monitor", "publish", "predict", "write",
     ],
     hidden: &["shard_rows"],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("random_state", "write `seed`"),
         ("random_seed", "write `seed`"),
         ("label", "write `columns: {target: …}`"),
@@ -49,7 +49,11 @@ pub const JOB: Grammar = Grammar {
         ("labels", "write `columns: {target: …}`"),
         ("target", "write `columns: {target: …}`"),
         ("weightCol", "write `columns: {weight: …}`"),
-        ("featuresCol", "all prepared columns are features, except role columns and `columns.ignore`; feature steps go in the `features` section"),
+        (
+            "featuresCol",
+            "all prepared columns are features, except role columns and `columns.ignore`; feature steps go in the \
+             `features` section",
+        ),
         ("inputs", "write `tables`"),
         ("data", "write `tables`"),
         ("dataset", "write `tables`"),
@@ -72,28 +76,28 @@ pub const JOB: Grammar = Grammar {
         ("output", "write `write: {prepared: DIR}` or `predict: {to: DIR}`"),
         ("limits", "write `evaluate: {limits: …}`"),
         ("test_size", "write `split: {by: random, test: …}`"),
-        ("workers", FLAG),
-        ("memory", FLAG),
-        ("threads", FLAG),
-        ("queue", FLAG),
-        ("priority", FLAG),
-        ("deadline", FLAG),
+        ("workers", CLI_FLAG_HINT),
+        ("memory", CLI_FLAG_HINT),
+        ("threads", CLI_FLAG_HINT),
+        ("queue", CLI_FLAG_HINT),
+        ("priority", CLI_FLAG_HINT),
+        ("deadline", CLI_FLAG_HINT),
         ("include", "includes are not supported: a job is a single file"),
         ("extends", "includes are not supported: a job is a single file"),
     ],
 };
 
 /// Parses a job and records all errors. Returns `None` if the errors prevent building a job at all.
-pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
+pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> {
     let fields = reader.fields(root, "", &JOB)?;
     // Parameters first: every other section may use them.
     params::read(reader, fields.get("params"));
-    let version = version(reader, &fields);
+    let version = read_version(reader, &fields);
     let name = required_name(reader, &fields);
     let seed = fields.get("seed").and_then(|n| reader.integer(n, "seed", 0, i128::from(u64::MAX)));
     let model = fields.get("model").and_then(|n| predict::read_model(reader, n));
     let mut tables = match fields.get("tables") {
-        node if fields.entry("model").is_some() => tables::read_beside_model(reader, node),
+        node if fields.entry("model").is_some() => tables::read_with_existing_model(reader, node),
         Some(node) => tables::read(reader, node),
         None => {
             reader.missing(&fields, "tables").help("declare at least one table: `tables: {rows: data/rows.parquet}`");
@@ -138,15 +142,15 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
     tune::read(reader, fields.get("tune"), learners, &mut job);
     job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);
     job.publish = fields.get("publish").and_then(|n| publish::read(reader, n, &mut job));
-    checks::by_itself(reader, &mut job);
-    split::tell_leaks(reader, &job);
+    checks::add_implicit_checks(reader, &mut job);
+    split::note_leakage_risks(reader, &job);
     if reader.diagnostics.is_empty() {
-        whole(reader, &fields, &job);
+        validate_job(reader, &fields, &job);
     }
     Some(job)
 }
 
-fn version(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<u32> {
+fn read_version(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<u32> {
     let Some(node) = fields.get("version") else {
         reader.missing(fields, "version").help("write `version: 1`");
         return None;
@@ -162,7 +166,7 @@ fn version(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<u32> {
     Some(1)
 }
 
-fn required_name(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<String> {
+fn required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<String> {
     match fields.get("name") {
         Some(node) => publish::registry_name(reader, node, "name"),
         None => {
@@ -173,11 +177,11 @@ fn required_name(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<String>
 }
 
 /// Validates constraints that involve several sections. Runs only if every section is valid by itself.
-fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
+fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
     let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
-    predict::whole(reader, fields, job);
-    decisions::whole(reader, job);
-    limits::whole(reader, job);
+    predict::validate_job(reader, fields, job);
+    decisions::validate_job(reader, job);
+    limits::validate_job(reader, job);
     if job.model.is_some() {
         return;
     }
@@ -194,7 +198,7 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
                     .error(at("train"), "columns.target", format!("`{}` needs a target", train.algorithm))
                     .help("set the target column: `columns: {target: …}`");
             }
-            evaluate::fit_task(reader, &job.evaluate, learner, &train.params);
+            evaluate::validate_metrics_for_task(reader, &job.evaluate, learner, &train.params);
         }
     } else {
         if fields.get("evaluate").is_some() {
@@ -206,11 +210,13 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
                 .help("add `train` or `write: {features: DIR}`, or remove the section");
         }
         if job.publish.is_some() {
-            reader.not_yet(at("publish"), "publish", "`publish` without `train`").help("add `train`, or remove `publish`");
+            reader
+                .not_supported_yet(at("publish"), "publish", "`publish` without `train`")
+                .help("add `train`, or remove `publish`");
         }
     }
     for (i, limit) in job.evaluate.limits.iter().enumerate() {
-        if let Some(why) = empty_segment(job.split.as_ref(), &limit.segment) {
+        if let Some(reason) = empty_split_reason(job.split.as_ref(), &limit.segment) {
             let path = format!("evaluate.limits[{i}]");
             let place = reader.spans.get(&path).unwrap_or_default();
             let segment = &limit.segment;
@@ -218,24 +224,26 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
                 true => "enable cross-validation: `split: {folds: 5}`".to_owned(),
                 false => format!("assign rows to the split, as in `split: {{by: random, {segment}: 0.2}}`"),
             };
-            reader.error(place, &path, format!("the threshold on `{segment}.{}` has no rows to evaluate: {why}", limit.metric)).help(help);
+            reader
+                .error(place, &path, format!("the threshold on `{segment}.{}` has no rows to evaluate: {reason}", limit.metric))
+                .help(help);
         }
     }
 }
 
 /// Returns the reason why a split has no rows, if the job file alone implies that.
-fn empty_segment(split: Option<&Split>, segment: &str) -> Option<String> {
+fn empty_split_reason(split: Option<&SplitSpec>, segment: &str) -> Option<String> {
     match (split, segment) {
         (_, "train") => None,
         (None, _) => Some("without `split`, all rows are training rows".into()),
-        (Some(Split::Random { folds: Some(_), .. } | Split::Time(TimeSplit { folds: Some(_), .. })), FOLDS) => None,
-        (Some(Split::Column { folds: Some(_), .. }), FOLDS) => None,
+        (Some(SplitSpec::Random { folds: Some(_), .. } | SplitSpec::Time(TimeSplit { folds: Some(_), .. })), FOLDS) => None,
+        (Some(SplitSpec::Column { folds: Some(_), .. }), FOLDS) => None,
         (_, FOLDS) => Some("`split` does not set `folds`".into()),
-        (Some(Split::Random { test: 0.0, .. }), "test") | (Some(Split::Random { validation: 0.0, .. }), "validation") => {
+        (Some(SplitSpec::Random { test: 0.0, .. }), "test") | (Some(SplitSpec::Random { validation: 0.0, .. }), "validation") => {
             Some(format!("`split` assigns no rows to {segment}"))
         }
-        (Some(Split::Time(TimeSplit { test: None, .. })), "test")
-        | (Some(Split::Time(TimeSplit { validation: None, .. })), "validation") => {
+        (Some(SplitSpec::Time(TimeSplit { test: None, .. })), "test")
+        | (Some(SplitSpec::Time(TimeSplit { validation: None, .. })), "validation") => {
             Some(format!("`split` assigns no rows to {segment}"))
         }
         _ => None,
@@ -244,7 +252,7 @@ fn empty_segment(split: Option<&Split>, segment: &str) -> Option<String> {
 
 /// Returns the JSON Schema of a column or a list of columns.
 pub fn columns_schema() -> Value {
-    Range::Columns.schema()
+    ParameterRange::Columns.schema()
 }
 
 /// Returns the JSON Schema of a job.

@@ -1,76 +1,78 @@
 //! Parser for the `monitor` section: thresholds on drift, predictions, fairness and quality of a model in production.
 
 use serde_json::{Value, json};
-use sheaf_learn::drift::{self, FIGURES};
-use sheaf_learn::metrics::fairness::{self, DISPARITIES};
+use sheaf_learn::drift::{self, DRIFT_METRICS};
+use sheaf_learn::metrics::fairness::{self, FAIRNESS_METRICS};
 
 use super::{columns_schema, evaluate, limits};
-use crate::file::read::{Grammar, Reader};
+use crate::file::read::{JobFileReader, MapGrammar};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{Node, Yaml, shorten};
-use crate::{Bound, Evaluate, Job, Monitor};
+use crate::file::yaml::{YamlNode, YamlValue, shorten};
+use crate::{EvaluateSpec, Job, MonitorSpec, MonitorThreshold};
 
-const ALERTS: &str = "a webhook URL is a secret: pass `--alerts` to `sheaf coordinator`, `serve` or `monitor`";
+const ALERTS_HINT: &str = "a webhook URL is a secret: pass `--alerts` to `sheaf coordinator`, `serve` or `monitor`";
 
-const MONITOR: Grammar = Grammar {
-    what: "`monitor`",
+const MONITOR: MapGrammar = MapGrammar {
+    description: "`monitor`",
     keys: &["drift", "prediction", "fairness", "quality", "slices", "favorable", "labels", "min_rows", "false_alarms"],
     hidden: &[],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("features", "write `drift`"),
         ("outputs", "write `prediction: {metric: mean, max: …}`"),
         ("limits", "write `quality: {metric: auc, min: …}`"),
         ("metrics", "write `quality: {metric: auc, min: …}`"),
         ("alpha", "write `false_alarms`"),
-        ("alerts", ALERTS),
-        ("webhook", ALERTS),
+        ("alerts", ALERTS_HINT),
+        ("webhook", ALERTS_HINT),
         ("retrain", "use a trigger: `sheaf triggers add NAME job.yaml --on-limit MODEL@production`"),
     ],
 };
-const OF_COLUMNS: Grammar = Grammar {
-    what: "a `monitor` threshold",
+const COLUMN_THRESHOLD: MapGrammar = MapGrammar {
+    description: "a `monitor` threshold",
     keys: &["metric", "min", "max", "columns", "except"],
-    peers: &[("method", "write `metric`"), ("threshold", "write `max`")],
+    migration_hints: &[("method", "write `metric`"), ("threshold", "write `max`")],
     ..MONITOR
 };
-const OF_GROUPS: Grammar = Grammar { keys: &["metric", "min", "max", "columns"], ..OF_COLUMNS };
+const GROUP_THRESHOLD: MapGrammar = MapGrammar { keys: &["metric", "min", "max", "columns"], ..COLUMN_THRESHOLD };
 
 /// Parses the section. `true` enables monitoring with the default thresholds.
-pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Monitor> {
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Option<MonitorSpec> {
     if job.train.is_none() && job.model.is_none() && reader.diagnostics.is_empty() {
         reader
             .error_at("monitor", "`monitor` requires a model")
             .help("add `train`, or name an existing model: `model: NAME@production`");
     }
-    if !matches!(node.value, Yaml::Map(_)) {
-        return reader.boolean(node, "monitor")?.then(Monitor::default);
+    if !matches!(node.value, YamlValue::Map(_)) {
+        return reader.boolean(node, "monitor")?.then(MonitorSpec::default);
     }
     let fields = reader.fields(node, "monitor", &MONITOR)?;
     let [drift, prediction, fairness, quality] = ["drift", "prediction", "fairness", "quality"].map(|key| {
-        let items = fields.get(key).map(|node| reader.items(node, &fields.at(key))).unwrap_or_default();
-        items.into_iter().filter_map(|(at, item)| bound(reader, item, &at, key, &job.evaluate)).collect()
+        let items = fields.get(key).map(|node| reader.items(node, &fields.path_of(key))).unwrap_or_default();
+        items.into_iter().filter_map(|(at, item)| read_threshold(reader, item, &at, key, &job.evaluate)).collect()
     });
-    let favorable = fields.get("favorable").and_then(|n| reader.json(n, &fields.at("favorable")));
+    let favorable = fields.get("favorable").and_then(|n| reader.json(n, &fields.path_of("favorable")));
     let favorable = favorable.map(|class| class.as_str().map_or_else(|| class.to_string(), str::to_owned));
-    let false_alarms = fields.get("false_alarms").and_then(|n| reader.number(n, &fields.at("false_alarms")));
+    let false_alarms = fields.get("false_alarms").and_then(|n| reader.number(n, &fields.path_of("false_alarms")));
     if false_alarms.is_some_and(|rate| rate <= 0.0 || rate > 1.0) {
         reader
             .error_at("monitor.false_alarms", "`false_alarms` must be greater than 0 and at most 1")
             .help("write 0.01 to allow a false alarm in one of a hundred monitoring runs");
     }
-    let labels = fields.get("labels").and_then(|n| reader.name(n, &fields.at("labels")));
+    let labels = fields.get("labels").and_then(|n| reader.name(n, &fields.path_of("labels")));
     if let Some(name) = labels.as_ref().filter(|name| job.model.is_none() && job.tables.iter().all(|table| table.name != **name))
     {
-        reader.error_at("monitor.labels", format!("unknown table `{}`", shorten(name))).help("use a table that is declared in `tables`");
+        reader
+            .error_at("monitor.labels", format!("unknown table `{}`", shorten(name)))
+            .help("use a table that is declared in `tables`");
     }
-    let min_rows = fields.get("min_rows").and_then(|n| reader.integer(n, &fields.at("min_rows"), 1, u32::MAX.into()));
-    Some(Monitor {
+    let min_rows = fields.get("min_rows").and_then(|n| reader.integer(n, &fields.path_of("min_rows"), 1, u32::MAX.into()));
+    Some(MonitorSpec {
         drift,
         prediction,
         fairness,
         quality,
-        slices: fields.get("slices").and_then(|n| reader.names(n, &fields.at("slices"))).unwrap_or_default(),
+        slices: fields.get("slices").and_then(|n| reader.names(n, &fields.path_of("slices"))).unwrap_or_default(),
         favorable: favorable.or_else(|| Some(job.evaluate.fairness.as_ref()?.favorable.clone())),
         labels,
         min_rows: min_rows.map(|rows| rows as u64),
@@ -79,34 +81,45 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Monitor> 
 }
 
 /// Parses one threshold under the given key of the section.
-fn bound(reader: &mut Reader<'_>, node: &Node, at: &str, key: &str, evaluate: &Evaluate) -> Option<Bound> {
-    let is_of_groups = matches!(key, "fairness" | "quality");
-    let fields = reader.fields(node, at, if is_of_groups { &OF_GROUPS } else { &OF_COLUMNS }).filter(|fields| !fields.refused)?;
+fn read_threshold(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    at: &str,
+    key: &str,
+    evaluate: &EvaluateSpec,
+) -> Option<MonitorThreshold> {
+    let is_group_metric = matches!(key, "fairness" | "quality");
+    let fields = reader
+        .fields(node, at, if is_group_metric { &GROUP_THRESHOLD } else { &COLUMN_THRESHOLD })
+        .filter(|fields| !fields.has_rejected_key)?;
     let metric = match fields.get("metric") {
-        Some(node) if key == "quality" => evaluate::named(reader, node, &fields.at("metric"), evaluate)?,
-        Some(node) => figure(reader, node, &fields.at("metric"), key)?.to_owned(),
-        None if is_of_groups => {
+        Some(node) if key == "quality" => evaluate::read_metric_name(reader, node, &fields.path_of("metric"), evaluate)?,
+        Some(node) => read_monitor_metric(reader, node, &fields.path_of("metric"), key)?.to_owned(),
+        None if is_group_metric => {
             reader.missing(&fields, "metric");
             return None;
         }
-        None => FIGURES[0].name.to_owned(),
+        None => DRIFT_METRICS[0].name.to_owned(),
     };
     let [min, max] =
-        ["min", "max"].map(|key| fields.get(key).map_or(Some(None), |n| reader.number(n, &fields.at(key)).map(Some)));
+        ["min", "max"].map(|key| fields.get(key).map_or(Some(None), |n| reader.number(n, &fields.path_of(key)).map(Some)));
     let [columns, except] =
-        ["columns", "except"].map(|key| fields.get(key).and_then(|n| reader.names(n, &fields.at(key))).unwrap_or_default());
+        ["columns", "except"].map(|key| fields.get(key).and_then(|n| reader.names(n, &fields.path_of(key))).unwrap_or_default());
     if key == "fairness" && fields.get("columns").is_none() {
         reader.missing(&fields, "columns").help("list the columns that define the groups: `columns: [sex]`");
     }
     let (min, max) = (min?, max?);
-    limits::bounds(reader, &fields, min, max).then_some(Bound { metric, min, max, columns, except })
+    limits::validate_bounds(reader, &fields, min, max).then_some(MonitorThreshold { metric, min, max, columns, except })
 }
 
-fn figure(reader: &mut Reader<'_>, node: &Node, at: &str, key: &str) -> Option<&'static str> {
+fn read_monitor_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, key: &str) -> Option<&'static str> {
     let name = reader.name(node, at)?;
     let (found, known): (_, Vec<_>) = match key {
-        "fairness" => (fairness::called(&name).map(|found| found.name), DISPARITIES.iter().map(|known| known.name).collect()),
-        _ => (drift::called(&name).map(|found| found.name), FIGURES.iter().map(|known| known.name).collect()),
+        "fairness" => (
+            fairness::find_fairness_metric(&name).map(|found| found.name),
+            FAIRNESS_METRICS.iter().map(|known| known.name).collect(),
+        ),
+        _ => (drift::find_drift_metric(&name).map(|found| found.name), DRIFT_METRICS.iter().map(|known| known.name).collect()),
     };
     if found.is_none() {
         reader.error_at(at, format!("`{}` is not a metric of `{key}`", shorten(&name))).help(did_you_mean(&name, &known));
@@ -125,7 +138,7 @@ pub fn schema() -> Value {
         "slices": columns_schema(),
         "favorable": {"type": ["string", "number", "boolean"]},
         "labels": {"type": "string", "description": "The table that holds delayed ground-truth labels"},
-        "min_rows": {"type": "integer", "minimum": 1, "default": Monitor::default().least_rows()},
-        "false_alarms": {"type": "number", "exclusiveMinimum": 0, "maximum": 1, "default": Monitor::default().alarm_rate()}
+        "min_rows": {"type": "integer", "minimum": 1, "default": MonitorSpec::default().effective_min_rows()},
+        "false_alarms": {"type": "number", "exclusiveMinimum": 0, "maximum": 1, "default": MonitorSpec::default().alarm_rate()}
     }}]})
 }

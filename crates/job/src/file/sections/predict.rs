@@ -5,19 +5,19 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::{Details, Explain, Format, Job, MOST_CONTRIBUTIONS, Mode, PredictSection, Write};
+use crate::{ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, TableFormat, WriteMode, WriteSpec};
 
 use super::tables;
-use crate::file::read::{Fields, Grammar, Reader, join};
+use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{Core, Node, shorten};
+use crate::file::yaml::{YamlNode, YamlScalar, shorten};
 
-const PREDICT: Grammar = Grammar {
-    what: "`predict`",
+const PREDICT: MapGrammar = MapGrammar {
+    description: "`predict`",
     keys: &["from", "tables", "where", "keep", "to", "mode", "format", "explain", "leaves", "staged"],
     hidden: &[],
-    later: &["partitions", "top"],
-    peers: &[
+    reserved: &["partitions", "top"],
+    migration_hints: &[
         ("output", "write `to`"),
         ("path", "write `to`"),
         ("append", "write `mode: append`"),
@@ -39,12 +39,12 @@ const PREDICT: Grammar = Grammar {
     ],
 };
 
-const WRITE: Grammar = Grammar {
-    what: "`write`",
+const WRITE: MapGrammar = MapGrammar {
+    description: "`write`",
     keys: &["prepared", "features", "mode", "format"],
     hidden: &[],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("append", "write `mode: append`"),
         ("to", "write `prepared: DIR`, `features: DIR` or both"),
         ("path", "write `prepared: DIR`, `features: DIR` or both"),
@@ -58,75 +58,75 @@ const WRITE: Grammar = Grammar {
 const MODEL_PATTERN: &str = "^[A-Za-z0-9._-]+(@[a-z0-9._-]+)?$";
 
 /// Reads the section `predict`.
-pub fn read(reader: &mut Reader<'_>, node: &Node) -> Option<PredictSection> {
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PredictSection> {
     let fields = reader.fields(node, "predict", &PREDICT)?;
-    let from = fields.get("from").and_then(|n| reader.name(n, &fields.at("from")));
-    let tables = fields.get("tables").map(|n| tables::named(reader, n, &fields.at("tables"))).unwrap_or_default();
-    let filter = fields.get("where").and_then(|n| reader.sql(n, &fields.at("where")));
-    let keep = fields.get("keep").and_then(|n| reader.names(n, &fields.at("keep"))).unwrap_or_default();
+    let from = fields.get("from").and_then(|n| reader.name(n, &fields.path_of("from")));
+    let tables = fields.get("tables").map(|n| tables::read_table_map(reader, n, &fields.path_of("tables"))).unwrap_or_default();
+    let filter = fields.get("where").and_then(|n| reader.sql(n, &fields.path_of("where")));
+    let keep = fields.get("keep").and_then(|n| reader.names(n, &fields.path_of("keep"))).unwrap_or_default();
     let to = match fields.get("to") {
-        Some(node) => folder(reader, node, &fields.at("to")),
+        Some(node) => read_output_directory(reader, node, &fields.path_of("to")),
         None => {
-            if !fields.refused {
+            if !fields.has_rejected_key {
                 reader.missing(&fields, "to").help("set the output directory for the predictions: `to: scored/`");
             }
             None
         }
     };
-    let (mode, format, details) = (mode(reader, &fields), format(reader, &fields), details(reader, &fields));
+    let (mode, format, details) = (read_mode(reader, &fields), read_format(reader, &fields), read_details(reader, &fields));
     Some(PredictSection { from, tables, filter, keep, to: to?, mode, format, details })
 }
 
 /// Reads `mode`, the handling of existing rows in the output directory.
-fn mode(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Mode {
-    let Some(node) = fields.get("mode") else { return Mode::default() };
-    let names = Mode::ALL.map(|(name, _)| name);
-    let chosen = reader.word(node, &fields.at("mode"), &names, &[]);
-    Mode::ALL.into_iter().find(|(name, _)| chosen == Some(*name)).map_or_else(Mode::default, |(_, mode)| mode)
+fn read_mode(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> WriteMode {
+    let Some(node) = fields.get("mode") else { return WriteMode::default() };
+    let names = WriteMode::ALL.map(|(name, _)| name);
+    let chosen = reader.keyword(node, &fields.path_of("mode"), &names, &[]);
+    WriteMode::ALL.into_iter().find(|(name, _)| chosen == Some(*name)).map_or_else(WriteMode::default, |(_, mode)| mode)
 }
 
 /// Supported output formats.
-const WRITTEN: [Format; 2] = [Format::Parquet, Format::Delta];
+const OUTPUT_FORMATS: [TableFormat; 2] = [TableFormat::Parquet, TableFormat::Delta];
 
-fn format(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Format> {
-    let chosen = reader.word(fields.get("format")?, &fields.at("format"), &WRITTEN.map(Format::name), &[])?;
-    WRITTEN.into_iter().find(|format| format.name() == chosen)
+fn read_format(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<TableFormat> {
+    let chosen = reader.keyword(fields.get("format")?, &fields.path_of("format"), &OUTPUT_FORMATS.map(TableFormat::name), &[])?;
+    OUTPUT_FORMATS.into_iter().find(|format| format.name() == chosen)
 }
 
 /// Reads the additional outputs to write with the predictions.
-fn details(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Details {
-    let mut number = |key: &str, most: u32| fields.get(key).and_then(|n| switch(reader, n, &fields.at(key), most));
-    let (explain, staged) = (number("explain", MOST_CONTRIBUTIONS as u32), number("staged", MOST_STEP));
-    Details {
-        explain: explain.map(|count| count.map_or(Explain::All, Explain::Largest)),
-        leaves: fields.get("leaves").and_then(|n| reader.boolean(n, &fields.at("leaves"))).unwrap_or(false),
+fn read_details(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> PredictionDetails {
+    let mut number = |key: &str, max: u32| fields.get(key).and_then(|n| read_flag_or_count(reader, n, &fields.path_of(key), max));
+    let (explain, staged) = (number("explain", MAX_CONTRIBUTIONS as u32), number("staged", MAX_STAGE_INTERVAL));
+    PredictionDetails {
+        explain: explain.map(|count| count.map_or(ContributionOutput::All, ContributionOutput::Largest)),
+        leaves: fields.get("leaves").and_then(|n| reader.boolean(n, &fields.path_of("leaves"))).unwrap_or(false),
         staged: staged.map(|step| step.unwrap_or(1)),
         margins: false,
     }
 }
 
 /// Maximum number of trees between two staged predictions.
-const MOST_STEP: u32 = 100_000;
+const MAX_STAGE_INTERVAL: u32 = 100_000;
 
 /// Reads a boolean or a count. Returns `Some(None)` for `true`, and `None` for `false` or an invalid value.
-fn switch(reader: &mut Reader<'_>, node: &Node, path: &str, most: u32) -> Option<Option<u32>> {
+fn read_flag_or_count(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str, max: u32) -> Option<Option<u32>> {
     match reader.scalar(node, path)? {
-        Core::Bool(on) => on.then_some(None),
-        Core::Int(number) if (1..=i128::from(most)).contains(&number) => Some(u32::try_from(number).ok()),
+        YamlScalar::Bool(on) => on.then_some(None),
+        YamlScalar::Int(number) if (1..=i128::from(max)).contains(&number) => Some(u32::try_from(number).ok()),
         other => {
-            reader.found(node, path, &format!("true, false or an integer from 1 to {most}"), &other);
+            reader.invalid_value(node, path, &format!("true, false or an integer from 1 to {max}"), &other);
             None
         }
     }
 }
 
 /// Reads the section `write`.
-pub fn read_write(reader: &mut Reader<'_>, node: &Node) -> Write {
-    let Some(fields) = reader.fields(node, "write", &WRITE) else { return Write::default() };
-    let mut one = |key: &str| fields.get(key).and_then(|n| folder(reader, n, &fields.at(key)));
+pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec {
+    let Some(fields) = reader.fields(node, "write", &WRITE) else { return WriteSpec::default() };
+    let mut one = |key: &str| fields.get(key).and_then(|n| read_output_directory(reader, n, &fields.path_of(key)));
     let (prepared, features) = (one("prepared"), one("features"));
-    let write = Write { prepared, features, mode: mode(reader, &fields), format: format(reader, &fields) };
-    if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.refused {
+    let write = WriteSpec { prepared, features, mode: read_mode(reader, &fields), format: read_format(reader, &fields) };
+    if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.has_rejected_key {
         reader
             .error(fields.place, "write", "`write` does not specify anything to write")
             .help("write `prepared: DIR`, `features: DIR` or both");
@@ -135,7 +135,7 @@ pub fn read_write(reader: &mut Reader<'_>, node: &Node) -> Write {
 }
 
 /// Reads the model reference in the top-level key `model`.
-pub fn read_model(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
+pub fn read_model(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> {
     let text = reader.name(node, "model")?;
     let plain = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     let (name, wanted) = text.split_once('@').unwrap_or((&text, "latest"));
@@ -150,7 +150,7 @@ pub fn read_model(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
 }
 
 /// Reads the path of an output directory and makes it absolute.
-fn folder(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
+fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<String> {
     let text = reader.output_path(node, at)?;
     let place = reader.place(at, node);
     if text.chars().any(char::is_control) {
@@ -162,25 +162,27 @@ fn folder(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
         return None;
     }
     if text.starts_with("http://") || text.starts_with("https://") {
-        reader.error(place, at, "cannot write to an HTTP URL").help(
-            "use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`",
-        );
+        reader
+            .error(place, at, "cannot write to an HTTP URL")
+            .help("use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`");
         return None;
     }
     Some(reader.absolute(&text))
 }
 
 /// Validates `model`, `predict` and `write` against the rest of the job.
-pub fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
+pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
     let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
     if job.model.is_some() {
         for key in ["split", "features", "train", "publish"] {
             if fields.entry(key).is_some() {
-                let message = format!("`{key}` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows");
+                let message = format!(
+                    "`{key}` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows"
+                );
                 reader.error(at(key), key, message).help(format!("remove `{key}`, or remove `model`"));
             }
         }
-        if !job.evaluate.measures("test") {
+        if !job.evaluate.evaluates_split("test") {
             let place = reader.spans.get("evaluate.segments").unwrap_or_default();
             let message = "there is nothing to evaluate: with `model`, all rows are `test` rows";
             reader.error(place, "evaluate.segments", message).help("remove `segments`");
@@ -188,8 +190,10 @@ pub fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
         for (i, limit) in job.evaluate.limits.iter().enumerate().filter(|(_, l)| l.segment != "test") {
             let path = format!("evaluate.limits[{i}]");
             let place = reader.spans.get(&path).unwrap_or_default();
-            let message =
-                format!("the threshold on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows", limit.segment, limit.metric);
+            let message = format!(
+                "the threshold on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows",
+                limit.segment, limit.metric
+            );
             reader.error(place, &path, message).help(format!("write `test.{}`", limit.metric));
         }
     } else if job.predict.is_some() && job.train.is_none() {
@@ -198,12 +202,12 @@ pub fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
             .help("add `train`, or name an existing model: `model: NAME@latest`");
     }
     if let (Some(predict), None) = (&job.predict, &job.model) {
-        known_tables(reader, job, predict);
+        validate_table_references(reader, job, predict);
     }
-    folders(reader, job);
+    validate_output_directories(reader, job);
 }
 
-fn known_tables(reader: &mut Reader<'_>, job: &Job, predict: &PredictSection) {
+fn validate_table_references(reader: &mut JobFileReader<'_>, job: &Job, predict: &PredictSection) {
     let known: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
     for table in predict.tables.iter().filter(|t| !known.contains(&t.name.as_str())) {
         let path = join("predict.tables", &table.name);
@@ -217,7 +221,7 @@ fn known_tables(reader: &mut Reader<'_>, job: &Job, predict: &PredictSection) {
 }
 
 /// Checks that output directories do not overlap, and that no table would read the job's output.
-fn folders(reader: &mut Reader<'_>, job: &Job) {
+fn validate_output_directories(reader: &mut JobFileReader<'_>, job: &Job) {
     let outputs: Vec<(&str, &str)> = [
         ("predict.to", job.predict.as_ref().map(|p| p.to.as_str())),
         ("write.prepared", job.write.prepared.as_deref()),
@@ -228,23 +232,29 @@ fn folders(reader: &mut Reader<'_>, job: &Job) {
     .collect();
     for (i, (path, to)) in outputs.iter().enumerate() {
         let place = reader.spans.get(path).unwrap_or_default();
-        let clash = outputs[..i].iter().find(|(_, other)| holds(to, other) || holds(other, to));
+        let clash = outputs[..i].iter().find(|(_, other)| contains_path(to, other) || contains_path(other, to));
         if let Some((other, _)) = clash {
             let message = format!("`{path}` and `{other}` are the same directory, or one is inside the other");
             reader.error(place, path, message).help("use a separate directory for each output");
         }
         let scored = job.predict.iter().flat_map(|p| &p.tables);
-        let read =
-            job.tables.iter().chain(scored).find(|t| t.sql.is_none() && !t.path.contains(['*', '?', '[']) && holds(&t.path, to));
+        let read = job
+            .tables
+            .iter()
+            .chain(scored)
+            .find(|t| t.sql.is_none() && !t.path.contains(['*', '?', '[']) && contains_path(&t.path, to));
         if let Some(table) = read {
-            let message = format!("`{path}` is inside the directory of table `{}`, so the next run would read the output as input", table.name);
+            let message = format!(
+                "`{path}` is inside the directory of table `{}`, so the next run would read the output as input",
+                table.name
+            );
             reader.error(place, path, message).help("write to a directory that no table reads");
         }
     }
 }
 
 /// Returns whether `outer` equals or contains `inner`, comparing the paths lexically.
-fn holds(outer: &str, inner: &str) -> bool {
+fn contains_path(outer: &str, inner: &str) -> bool {
     let plain = |path: &str| path.strip_prefix("file://").unwrap_or(path).to_owned();
     Path::new(&plain(inner)).starts_with(plain(outer))
 }
@@ -262,14 +272,14 @@ pub fn schema() -> Value {
             "keep": super::columns_schema(),
             "to": {"type": "string", "minLength": 1, "description": "Output directory, either local or in an object store"},
             "mode": mode_schema(),
-            "format": {"enum": WRITTEN.map(Format::name), "description": "Format of a newly created output directory"},
+            "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name), "description": "Format of a newly created output directory"},
             "explain": {
-                "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MOST_CONTRIBUTIONS}],
+                "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MAX_CONTRIBUTIONS}],
                 "description": "Feature contributions (SHAP values) for each row: all of them, or the N largest as a list"
             },
             "leaves": {"type": "boolean", "description": "The leaf index that each row reaches in every tree, as a list"},
             "staged": {
-                "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MOST_STEP}],
+                "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MAX_STAGE_INTERVAL}],
                 "description": "Predictions after each tree, or after every N-th, as a list"
             }
         }
@@ -283,14 +293,14 @@ pub fn write_schema() -> Value {
         "type": "object",
         "minProperties": 1,
         "additionalProperties": false,
-        "properties": {"prepared": folder, "features": folder, "mode": mode_schema(), "format": {"enum": WRITTEN.map(Format::name)}}
+        "properties": {"prepared": folder, "features": folder, "mode": mode_schema(), "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)}}
     })
 }
 
 fn mode_schema() -> Value {
     let description = "By default, rows that the same job wrote are replaced. overwrite: also replace the rows of other writers \
                        in a Delta table; append: keep all existing rows";
-    json!({"enum": Mode::ALL.map(|(name, _)| name), "description": description})
+    json!({"enum": WriteMode::ALL.map(|(name, _)| name), "description": description})
 }
 
 /// JSON Schema of `model`.

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use crate::length::Length;
-use crate::{Job, Roles, Since, Split, Strata, Table, TimeSplit};
+use crate::duration::JobDuration;
+use crate::{ColumnRoles, Job, PeriodStart, SplitSpec, Stratification, TableSpec, TimeSplit};
 
 use crate::file::params;
-use crate::file::read::{Fields, Grammar, Reader, join};
+use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{Core, Node, Yaml, shorten};
+use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
 
 const KINDS: &[&str] = &["random", "stratified", "group", "time", "column", "tables"];
 
-const PEERS: &[(&str, &str)] = &[
+const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("test_size", "write `test`: a fraction of all rows"),
     ("test_fraction", "write `test`: a fraction of all rows"),
     ("validation_size", "write `validation`: a fraction of all rows"),
@@ -41,23 +41,24 @@ const PEERS: &[(&str, &str)] = &[
     ("seed", "it applies only to `by: random`, `by: group` and `by: stratified`"),
 ];
 
-const RANDOM: Grammar = Grammar {
-    what: "a random split",
+const RANDOM: MapGrammar = MapGrammar {
+    description: "a random split",
     keys: &["by", "test", "validation", "folds", "seed"],
     hidden: &[],
-    later: &[],
-    peers: PEERS,
+    reserved: &[],
+    migration_hints: MIGRATION_HINTS,
 };
 
-const GROUP: Grammar =
-    Grammar { what: "a split by group", keys: &["by", "column", "test", "validation", "folds", "seed"], ..RANDOM };
+const GROUP: MapGrammar =
+    MapGrammar { description: "a split by group", keys: &["by", "column", "test", "validation", "folds", "seed"], ..RANDOM };
 
-const STRATIFIED: Grammar = Grammar { what: "a stratified split", ..GROUP };
+const STRATIFIED: MapGrammar = MapGrammar { description: "a stratified split", ..GROUP };
 
-const TIME: Grammar =
-    Grammar { what: "a split by time", keys: &["by", "column", "test", "validation", "gap", "folds"], ..RANDOM };
+const TIME: MapGrammar =
+    MapGrammar { description: "a split by time", keys: &["by", "column", "test", "validation", "gap", "folds"], ..RANDOM };
 
-const TABLES: Grammar = Grammar { what: "a split by tables", keys: &["by", "train", "validation", "test", "folds"], ..RANDOM };
+const TABLES: MapGrammar =
+    MapGrammar { description: "a split by tables", keys: &["by", "train", "validation", "test", "folds"], ..RANDOM };
 
 /// The name of the view that `by: tables` creates, and of its column that holds the split.
 const VIEW: (&str, &str) = ("split", "segment");
@@ -65,12 +66,17 @@ const VIEW: (&str, &str) = ("split", "segment");
 /// Minimum and maximum number of folds.
 const FOLDS: (i128, i128) = (2, 20);
 
-const COLUMN: Grammar =
-    Grammar { what: "a split by column", keys: &["by", "column", "train", "validation", "test", "folds"], ..RANDOM };
+const COLUMN: MapGrammar =
+    MapGrammar { description: "a split by column", keys: &["by", "column", "train", "validation", "test", "folds"], ..RANDOM };
 
 /// Parses the section. `by: group` sets the group role in `columns`, and `by: tables` appends a view to `tables`.
-pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &mut Vec<Table>) -> Option<Split> {
-    match by(reader, node)? {
+pub fn read(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    columns: &mut ColumnRoles,
+    tables: &mut Vec<TableSpec>,
+) -> Option<SplitSpec> {
+    match read_split_kind(reader, node)? {
         "column" => {
             let fields = reader.fields(node, "split", &COLUMN)?;
             column(reader, &fields)
@@ -88,8 +94,10 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &
             if let Some(node) = fields.get("column") {
                 columns.group = Some(reader.name(node, "split.column")?);
             }
-            if columns.group.is_none() && !fields.refused {
-                reader.missing(&fields, "column").help("set the prepared column that identifies each row's group: `column: customer_id`");
+            if columns.group.is_none() && !fields.has_rejected_key {
+                reader
+                    .missing(&fields, "column")
+                    .help("set the prepared column that identifies each row's group: `column: customer_id`");
                 return None;
             }
             random(reader, &fields)
@@ -106,13 +114,15 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &
 }
 
 /// Parses a stratified split: a random split that preserves the class proportions.
-fn stratified(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option<Split> {
+fn stratified(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
     let column = match fields.get("column") {
         Some(node) => Some(reader.name(node, "split.column")?),
         None => None,
     };
-    if column.is_none() && columns.target.is_none() && !fields.refused {
-        reader.missing(fields, "column").help("set the prepared column that holds the classes; it defaults to the target, if there is one");
+    if column.is_none() && columns.target.is_none() && !fields.has_rejected_key {
+        reader
+            .missing(fields, "column")
+            .help("set the prepared column that holds the classes; it defaults to the target, if there is one");
         return None;
     }
     if let Some((role, name)) =
@@ -128,20 +138,27 @@ fn stratified(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> 
             .help(format!("write `by: group`, or remove `columns.{role}`"));
         return None;
     }
-    let Split::Random { test, validation, seed, folds, .. } = random(reader, fields)? else { return None };
-    Some(Split::Random { test, validation, seed, folds, strata: Some(Strata { column, cuts: Vec::new() }), groups: Vec::new() })
+    let SplitSpec::Random { test, validation, seed, folds, .. } = random(reader, fields)? else { return None };
+    Some(SplitSpec::Random {
+        test,
+        validation,
+        seed,
+        folds,
+        strata: Some(Stratification { column, cuts: Vec::new() }),
+        groups: Vec::new(),
+    })
 }
 
 /// Reads the start of the test or validation period in a time-based split.
-fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Option<Since>> {
+fn read_period_start(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<Option<PeriodStart>> {
     let Some(node) = fields.get(key) else { return Some(None) };
-    let at = fields.at(key);
+    let at = fields.path_of(key);
     let since = match reader.scalar(node, &at)? {
-        Core::Float(share) if share > 0.0 && share < 1.0 => Some(Since::Share(share)),
-        Core::Text(text) => {
+        YamlScalar::Float(share) if share > 0.0 && share < 1.0 => Some(PeriodStart::Share(share)),
+        YamlScalar::Text(text) => {
             note_minutes(reader, node, &at, &text);
-            let ago = Length::read(&text).map(|length| Since::Ago(length.seconds));
-            ago.or_else(|| params::instant(&text).map(Since::From))
+            let ago = JobDuration::parse(&text).map(|length| PeriodStart::Ago(length.seconds));
+            ago.or_else(|| params::parse_instant(&text).map(PeriodStart::From))
         }
         _ => None,
     };
@@ -153,21 +170,21 @@ fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Opti
 }
 
 /// Adds a note if a duration in minutes may have been meant as months.
-pub(super) fn note_minutes(reader: &mut Reader<'_>, node: &Node, at: &str, text: &str) {
-    if let Some(note) = Length::month_note(text) {
+pub(super) fn note_minutes(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, text: &str) {
+    if let Some(note) = JobDuration::month_note(text) {
         let place = reader.place(at, node);
         reader.note(place, at, note);
     }
 }
 
-fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option<Split> {
-    let (test, validation) = (since(reader, fields, "test")?, since(reader, fields, "validation")?);
+fn time(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
+    let (test, validation) = (read_period_start(reader, fields, "test")?, read_period_start(reader, fields, "validation")?);
     let gap = match fields.get("gap") {
         None => 0,
         Some(node) => {
             let text = reader.name(node, "split.gap")?;
             note_minutes(reader, node, "split.gap", &text);
-            let length = Length::read(&text);
+            let length = JobDuration::parse(&text);
             if length.is_none() {
                 reader.expected(node, "split.gap", "a duration").help("write `30d`, `12h` or `2w`");
             }
@@ -179,31 +196,35 @@ fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option
         Some(node) => Some(reader.name(node, "split.column")?),
         None => None,
     };
-    if fields.refused {
+    if fields.has_rejected_key {
         return None;
     }
     if column.is_none() && columns.time.is_none() {
-        reader.missing(fields, "column").help("set the prepared column that holds each row's time, either here or as `columns: {time: …}`");
+        reader
+            .missing(fields, "column")
+            .help("set the prepared column that holds each row's time, either here or as `columns: {time: …}`");
         return None;
     }
     if test.is_none() && (validation.is_none() || folds.is_some()) {
-        reader.missing(fields, "test").help("write `test: 30d` to test on the most recent 30 days; each fold has the same length");
+        reader
+            .missing(fields, "test")
+            .help("write `test: 30d` to test on the most recent 30 days; each fold has the same length");
         return None;
     }
     if folds.is_some() && validation.is_some() {
-        no_validation_beside_folds(reader, fields);
+        reject_validation_with_folds(reader, fields);
         return None;
     }
-    Some(Split::Time(TimeSplit { column, test, validation, gap, folds, ..TimeSplit::default() }))
+    Some(SplitSpec::Time(TimeSplit { column, test, validation, gap, folds, ..TimeSplit::default() }))
 }
 
 /// Parses `by: tables`, and appends a view that is the union of the tables with the split as a column.
-fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Table>) -> Option<Split> {
-    let folds = folds_alone(reader, fields)?;
+fn by_tables(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tables: &mut Vec<TableSpec>) -> Option<SplitSpec> {
+    let folds = read_folds_without_validation(reader, fields)?;
     let mut parts = Vec::new();
     for segment in ["train", "validation", "test"] {
         let Some(node) = fields.get(segment) else { continue };
-        let at = fields.at(segment);
+        let at = fields.path_of(segment);
         let name = reader.name(node, &at)?;
         if tables.iter().all(|table| table.name != name) {
             let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
@@ -213,7 +234,7 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
         }
         parts.push(format!("SELECT *, '{segment}' AS {} FROM \"{name}\"", VIEW.1));
     }
-    if parts.len() < 2 && !fields.refused {
+    if parts.len() < 2 && !fields.has_rejected_key {
         reader.missing(fields, "train").help("set a table for each split: `{by: tables, train: old_rows, test: new_rows}`");
         return None;
     }
@@ -223,8 +244,8 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
         return None;
     }
     reader.spans.insert(join("tables", VIEW.0), fields.place);
-    tables.push(Table::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
-    Some(Split::Column {
+    tables.push(TableSpec::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
+    Some(SplitSpec::Column {
         column: VIEW.1.to_owned(),
         train: None,
         validation: None,
@@ -235,7 +256,7 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
     })
 }
 
-fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
+fn folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
     match fields.get("folds") {
         Some(node) => Some(Some(reader.integer(node, "split.folds", FOLDS.0, FOLDS.1)? as u32)),
         None => Some(None),
@@ -243,16 +264,16 @@ fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
 }
 
 /// Reads `folds`, and rejects it if `validation` is also set.
-fn folds_alone(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
+fn read_folds_without_validation(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
     let folds = folds(reader, fields)?;
     if folds.is_some() && fields.get("validation").is_some() {
-        no_validation_beside_folds(reader, fields);
+        reject_validation_with_folds(reader, fields);
         return None;
     }
     Some(folds)
 }
 
-fn no_validation_beside_folds(reader: &mut Reader<'_>, fields: &Fields<'_>) {
+fn reject_validation_with_folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) {
     let place = reader.spans.get("split.validation").unwrap_or(fields.place);
     reader
         .error(place, "split.validation", "`folds` and `validation` cannot be used together")
@@ -260,8 +281,8 @@ fn no_validation_beside_folds(reader: &mut Reader<'_>, fields: &Fields<'_>) {
 }
 
 /// Reads the kind of split. The rest of the section is parsed only if the kind is valid.
-fn by(reader: &mut Reader<'_>, node: &Node) -> Option<&'static str> {
-    let Yaml::Map(entries) = &node.value else {
+fn read_split_kind(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static str> {
+    let YamlValue::Map(entries) = &node.value else {
         reader.expected(node, "split", "a map").help("write `split: {by: random, test: 0.2}`");
         return None;
     };
@@ -277,7 +298,7 @@ fn by(reader: &mut Reader<'_>, node: &Node) -> Option<&'static str> {
     kind.copied()
 }
 
-fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
+fn random(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
     let test = fraction(reader, fields, "test");
     let validation = fraction(reader, fields, "validation");
     let seed = match fields.get("seed") {
@@ -287,7 +308,7 @@ fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
     let folds = folds(reader, fields)?;
     let (test, validation) = (test?, validation?);
     if folds.is_some() && validation > 0.0 {
-        no_validation_beside_folds(reader, fields);
+        reject_validation_with_folds(reader, fields);
         return None;
     }
     if test + validation >= 1.0 {
@@ -295,13 +316,13 @@ fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         reader.error(fields.place, "split", message).help("their sum must be less than 1");
         return None;
     }
-    if test + validation == 0.0 && folds.is_none() && !fields.refused {
+    if test + validation == 0.0 && folds.is_none() && !fields.has_rejected_key {
         reader
             .error(fields.place, "split", "the split has neither test nor validation rows")
             .help("write `test: 0.2` or `folds: 5`, or remove `split` to train on all rows");
         return None;
     }
-    Some(Split::Random {
+    Some(SplitSpec::Random {
         test,
         validation,
         seed: seed.and_then(|s| u64::try_from(s).ok()),
@@ -311,9 +332,9 @@ fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
     })
 }
 
-fn fraction(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<f64> {
+fn fraction(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<f64> {
     let Some(node) = fields.get(key) else { return Some(0.0) };
-    let at = fields.at(key);
+    let at = fields.path_of(key);
     let value = reader.number(node, &at)?;
     if (0.0..1.0).contains(&value) {
         return Some(value);
@@ -326,14 +347,14 @@ fn fraction(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<f
     None
 }
 
-fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
-    let value = |reader: &mut Reader<'_>, key: &str| match fields.get(key) {
-        Some(node) => reader.name(node, &fields.at(key)).map(Some),
+fn column(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
+    let value = |reader: &mut JobFileReader<'_>, key: &str| match fields.get(key) {
+        Some(node) => reader.name(node, &fields.path_of(key)).map(Some),
         None => Some(None),
     };
     let (train, validation, test) = (value(reader, "train")?, value(reader, "validation")?, value(reader, "test")?);
     let Some(node) = fields.get("column") else {
-        if !fields.refused {
+        if !fields.has_rejected_key {
             reader.missing(fields, "column").help("set the prepared column whose values are train, validation or test");
         }
         return None;
@@ -346,12 +367,12 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         reader.error(fields.place, "split", message).help("train, validation and test need different values");
         return None;
     }
-    Some(Split::Column {
+    Some(SplitSpec::Column {
         column,
         train,
         validation,
         test,
-        folds: folds_alone(reader, fields)?,
+        folds: read_folds_without_validation(reader, fields)?,
         joined: false,
         groups: Vec::new(),
     })
@@ -359,18 +380,20 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
 
 /// Adds notes about data leakage in a random split: training on rows that are later than test rows, and the same entity
 /// on both sides.
-pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
-    let Roles { key, time, group, query, .. } = &job.columns;
+pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
+    let ColumnRoles { key, time, group, query, .. } = &job.columns;
     let is_time =
         |name: &&String| time.as_ref() == Some(*name) || job.tables.iter().any(|table| table.time.as_ref() == Some(*name));
     let entity: Vec<&str> = key.iter().filter(|name| !is_time(name)).map(String::as_str).collect();
-    if !matches!(job.split, Some(Split::Random { .. })) {
+    if !matches!(job.split, Some(SplitSpec::Random { .. })) {
         return;
     }
     let place = reader.spans.get("split").unwrap_or_default();
     if let Some(time) = time {
-        let message =
-            format!("a random split trains on rows with a later `{time}` than some test rows, which can leak the future; `by: time` tests on the most recent rows");
+        let message = format!(
+            "a random split trains on rows with a later `{time}` than some test rows, which can leak the future; `by: \
+                 time` tests on the most recent rows"
+        );
         reader.note(place, "split", message);
     }
     if group.is_some() || query.is_some() || entity.is_empty() || entity.len() == key.len() {
@@ -378,7 +401,8 @@ pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
     }
     let entity = entity.join(", ");
     let message = format!(
-        "a random split puts rows of the same `{entity}` at different times in both the training and the test data; `by: time` tests on later rows, and `by: group` on other entities"
+        "a random split puts rows of the same `{entity}` at different times in both the training and the test data; `by: \
+         time` tests on later rows, and `by: group` on other entities"
     );
     reader.note(place, "split", message);
 }
@@ -411,7 +435,8 @@ pub fn schema() -> Value {
             "additionalProperties": false,
             "properties": {
                 "by": {"enum": ["random", "group", "stratified"]},
-                "column": {"type": "string", "minLength": 1, "description": "With by: group, the column whose groups stay together. With by: stratified, the class column, which defaults to the target"},
+                "column": {"type": "string", "minLength": 1, "description": "With by: group, the column whose groups stay together. With by: stratified, the class column, which \
+                     defaults to the target"},
                 "test": fraction,
                 "validation": fraction,
                 "folds": folds,

@@ -2,15 +2,15 @@
 
 use serde_json::{Map, Value, json};
 
-use super::arguments::{Owner, arguments, schema_of};
+use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
 use crate::features::STEPS;
-use crate::features::step::{Step, Takes};
-use crate::file::read::{Reader, join};
-use crate::file::suggest::folded;
-use crate::file::yaml::{Node, shorten};
+use crate::features::step::{StepDefinition, StepSyntax};
+use crate::file::read::{JobFileReader, join};
+use crate::file::suggest::normalize_name;
+use crate::file::yaml::{YamlNode, shorten};
 
 /// Keys from other tools that have no direct equivalent, each with the hint to show. They apply to every step.
-const FOREIGN: &[(&str, &str)] = &[
+const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("outputCols", "remove it: the columns are replaced in place"),
     ("missing_values", "null and NaN count as missing; convert other markers to null with a `sql` step"),
     ("handle_unknown", "write `unknown: zero` (scikit-learn's `ignore`) or `unknown: error`"),
@@ -31,25 +31,27 @@ const FOREIGN: &[(&str, &str)] = &[
 ];
 
 /// Reserved keys, which are not supported yet.
-const LATER: &[&str] = &["clip", "max_categories", "min_frequency", "alternate_sign", "time_zone"];
+const RESERVED_KEYS: &[&str] = &["clip", "max_categories", "min_frequency", "alternate_sign", "time_zone"];
 
 /// Looks up a step by name or alias.
-pub fn called(name: &str) -> Option<&'static Step> {
-    let alike = |step: &&Step| std::iter::once(&step.name).chain(step.same).any(|known| folded(known) == folded(name));
+pub fn find_step(name: &str) -> Option<&'static StepDefinition> {
+    let alike = |step: &&StepDefinition| {
+        std::iter::once(&step.name).chain(step.aliases).any(|known| normalize_name(known) == normalize_name(name))
+    };
     STEPS.iter().find(|step| step.name == name).or_else(|| STEPS.iter().find(alike))
 }
 
 /// Reads the arguments of one step.
-pub fn read(reader: &mut Reader<'_>, step: &'static Step, node: &Node, at: &str) -> Option<Value> {
-    match &step.takes {
-        Takes::Expressions => Some(json!({"expressions": pairs(reader, node, at, true)?})),
-        Takes::Names => rename(reader, node, at),
-        Takes::Keys(rows, keep) => {
-            let owner = Owner { name: step.name, foreign: FOREIGN, later: LATER };
-            let args = arguments(reader, &owner, rows, node, at)?;
+pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node: &YamlNode, at: &str) -> Option<Value> {
+    match &step.syntax {
+        StepSyntax::Expressions => Some(json!({"expressions": pairs(reader, node, at, true)?})),
+        StepSyntax::Renames => rename(reader, node, at),
+        StepSyntax::Keys(rows, keep) => {
+            let owner = ArgumentOwner { name: step.name, migration_hints: MIGRATION_HINTS, reserved: RESERVED_KEYS };
+            let args = read_arguments(reader, &owner, rows, node, at)?;
             reader.steps.insert(at.to_owned(), args.clone());
             match keep(args) {
-                Ok(kept) => Some(kept),
+                Ok(stored) => Some(stored),
                 Err((key, message, hint)) => {
                     let at = join(at, key);
                     let place = reader.spans.nearest(&at).unwrap_or(node.place);
@@ -62,7 +64,7 @@ pub fn read(reader: &mut Reader<'_>, step: &'static Step, node: &Node, at: &str)
 }
 
 /// Reads a map from column names to strings or SQL expressions, in file order.
-fn pairs(reader: &mut Reader<'_>, node: &Node, at: &str, sql: bool) -> Option<Vec<(String, String)>> {
+fn pairs(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, sql: bool) -> Option<Vec<(String, String)>> {
     let entries = reader.entries(node, at)?;
     if entries.is_empty() {
         let place = reader.place(at, node);
@@ -88,7 +90,7 @@ fn pairs(reader: &mut Reader<'_>, node: &Node, at: &str, sql: bool) -> Option<Ve
     (pairs.len() == entries.len()).then_some(pairs)
 }
 
-fn rename(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
+fn rename(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<Value> {
     let names = pairs(reader, node, at, false)?;
     for (i, (old, new)) in names.iter().enumerate() {
         let path = join(at, old);
@@ -103,15 +105,17 @@ fn rename(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
 
 /// Returns the JSON Schema of each step, by name.
 pub fn schema() -> Map<String, Value> {
-    let of = |step: &Step| match &step.takes {
-        Takes::Expressions => {
+    let arguments_of = |step: &StepDefinition| match &step.syntax {
+        StepSyntax::Expressions => {
             json!({"type": "object", "minProperties": 1, "additionalProperties": {"type": ["string", "number", "boolean"]}})
         }
-        Takes::Names => json!({"type": "object", "minProperties": 1, "additionalProperties": {"type": "string", "minLength": 1}}),
-        Takes::Keys(rows, _) => schema_of(rows),
+        StepSyntax::Renames => {
+            json!({"type": "object", "minProperties": 1, "additionalProperties": {"type": "string", "minLength": 1}})
+        }
+        StepSyntax::Keys(rows, _) => arguments_schema(rows),
     };
-    let with_doc = |step: &Step| {
-        let mut schema = of(step);
+    let with_doc = |step: &StepDefinition| {
+        let mut schema = arguments_of(step);
         schema["description"] = step.doc.into();
         (step.name.to_owned(), schema)
     };
@@ -124,18 +128,18 @@ mod tests {
     use crate::features::step::COLUMNS;
 
     #[test]
-    fn every_row_holds_what_it_says() {
+    fn step_definitions_are_consistent() {
         for (i, step) in STEPS.iter().enumerate() {
             assert!(!step.doc.is_empty());
-            for name in step.same.iter().chain([&step.name]) {
-                assert_eq!(called(name).map(|found| found.name), Some(step.name), "{name}");
+            for name in step.aliases.iter().chain([&step.name]) {
+                assert_eq!(find_step(name).map(|found| found.name), Some(step.name), "{name}");
                 assert!(STEPS[..i].iter().all(|other| other.name != *name));
             }
-            let Takes::Keys(rows, _) = &step.takes else { continue };
+            let StepSyntax::Keys(rows, _) = &step.syntax else { continue };
             assert_eq!(rows[0], COLUMNS, "{}", step.name);
             for row in *rows {
-                let usual = row.unsaid.value();
-                assert!(usual.is_none_or(|value| row.range.holds(&value)), "{}.{}", step.name, row.name);
+                let default = row.default.value();
+                assert!(default.is_none_or(|value| row.range.accepts(&value)), "{}.{}", step.name, row.name);
             }
         }
     }

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use sheaf_learn::algorithm::LearnError;
-use sheaf_learn::parameter::{Param, properties};
-use sheaf_learn::registry::{self, Called, Entry as Learner, Named};
+use sheaf_learn::parameter::{ParameterSpec, schema_properties};
+use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry as Learner};
 
-use crate::{Roles, Train};
+use crate::{ColumnRoles, TrainSpec};
 
 use super::columns;
-use crate::file::Place;
-use crate::file::read::{Reader, join};
+use crate::file::SourceSpan;
+use crate::file::read::{JobFileReader, join};
 use crate::file::suggest::did_you_mean;
-use crate::file::yaml::{Entry, Node, Yaml, shorten};
+use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
 /// Returns the names of all trainable algorithms.
 fn algorithms() -> Vec<&'static str> {
@@ -25,28 +25,28 @@ fn algorithms() -> Vec<&'static str> {
 
 /// Parses the section, which holds one learner or a list of candidates. The shorthand keys `target` and `weight` are
 /// stored in `roles`.
-pub fn read(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Vec<Train> {
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnRoles) -> Vec<TrainSpec> {
     let items = reader.items(node, "train");
     if items.is_empty() {
         reader.error_at("train", "`train` is empty").help("write `train: {algorithm: …}`");
     }
-    items.into_iter().filter_map(|(_, item)| one(reader, item, roles)).collect()
+    items.into_iter().filter_map(|(_, item)| read_learner(reader, item, roles)).collect()
 }
 
-fn one(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train> {
+fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnRoles) -> Option<TrainSpec> {
     let entries = reader.entries(node, "train")?;
     let before = reader.diagnostics.len();
     let algorithm = entries.iter().find(|e| e.key == "algorithm" && !e.value.is_null());
     let learner = algorithm.and_then(|e| self::algorithm(reader, &e.value));
-    let said = learner.map(|learner| said(learner, entries)).unwrap_or_default();
+    let said = learner.map(|learner| read_task_params(learner, entries)).unwrap_or_default();
     let mut params = BTreeMap::new();
     for entry in entries.iter().filter(|e| !e.value.is_null()) {
         match entry.key.as_str() {
             "algorithm" => {}
-            "target" => role(reader, entry, &mut roles.target),
-            "weight" => role(reader, entry, &mut roles.weight),
+            "target" => read_role_shorthand(reader, entry, &mut roles.target),
+            "weight" => read_role_shorthand(reader, entry, &mut roles.weight),
             _ => {
-                if let Some((name, value)) = parameter(reader, entry, learner, &said)
+                if let Some((name, value)) = read_parameter(reader, entry, learner, &said)
                     && params.insert(name.to_owned(), value).is_some()
                 {
                     let message = format!("`{}` and another key both set `{name}`", shorten(&entry.key));
@@ -55,7 +55,7 @@ fn one(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train>
             }
         }
     }
-    columns::conflicts(reader, roles);
+    columns::validate_role_conflicts(reader, roles);
     if !entries.iter().any(|e| e.key == "algorithm") && reader.diagnostics.len() == before {
         let place = reader.place("train", node);
         reader
@@ -64,93 +64,102 @@ fn one(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train>
     }
     let learner = learner?;
     if reader.diagnostics.len() == before {
-        together(reader, node, learner, &params);
+        validate_combination(reader, node, learner, &params);
     }
-    Some(Train { algorithm: learner.name.to_owned(), params })
+    Some(TrainSpec { algorithm: learner.name.to_owned(), params })
 }
 
-fn algorithm(reader: &mut Reader<'_>, node: &Node) -> Option<&'static Learner> {
+fn algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static Learner> {
     let at = "train.algorithm";
     let name = reader.name(node, at)?;
     let place = reader.place(at, node);
     let unknown = format!("unknown algorithm `{}`", shorten(&name));
-    match registry::called(&name) {
-        Called::Learner(learner) => return Some(learner),
-        Called::Same(learner) => {
+    match registry::lookup_learner(&name) {
+        LearnerLookup::Learner(learner) => return Some(learner),
+        LearnerLookup::Alias(learner) => {
             reader.note(place, at, format!("`{}` is treated as `{}`", shorten(&name), learner.name));
             return Some(learner);
         }
-        Called::More(learner, more) => reader.error(place, at, unknown).help(format!("write `{}` {more}", learner.name)),
-        Called::Later => {
-            let shown = format!("`{}`", shorten(&name));
-            reader.not_yet(place, at, &shown).help(format!("available algorithms: {}", algorithms().join(", ")));
+        LearnerLookup::WithHint(learner, more) => {
+            reader.error(place, at, unknown).help(format!("write `{}` {more}", learner.name))
         }
-        Called::Unknown => reader.error(place, at, unknown).help(did_you_mean(&name, &algorithms())),
+        LearnerLookup::Reserved => {
+            let shown = format!("`{}`", shorten(&name));
+            reader.not_supported_yet(place, at, &shown).help(format!("available algorithms: {}", algorithms().join(", ")));
+        }
+        LearnerLookup::Unknown => reader.error(place, at, unknown).help(did_you_mean(&name, &algorithms())),
     }
     None
 }
 
 /// Returns the `task` and `objective` parameters, which are needed to validate the others. Their own errors are
 /// reported separately.
-fn said(learner: &Learner, entries: &[Entry]) -> BTreeMap<String, Value> {
-    let word = |e: &Entry| {
-        let (Named::Param(param) | Named::Same(param)) = learner.named(&e.key) else { return None };
-        let Yaml::Scalar { text, .. } = &e.value.value else { return None };
-        let is_said = ["task", "objective"].contains(&param.name) && !text.contains('$');
-        is_said.then(|| (param.name.to_owned(), Value::String(text.clone())))
+fn read_task_params(learner: &Learner, entries: &[YamlEntry]) -> BTreeMap<String, Value> {
+    let word = |e: &YamlEntry| {
+        let (ParameterLookup::Param(param) | ParameterLookup::Alias(param)) = learner.lookup_parameter(&e.key) else {
+            return None;
+        };
+        let YamlValue::Scalar { text, .. } = &e.value.value else { return None };
+        let selects_task = ["task", "objective"].contains(&param.name) && !text.contains('$');
+        selects_task.then(|| (param.name.to_owned(), Value::String(text.clone())))
     };
     entries.iter().filter_map(word).collect()
 }
 
 /// Reads one parameter and returns its canonical name and value. If the algorithm is unknown, only the value's syntax
 /// is checked.
-fn parameter(
-    reader: &mut Reader<'_>,
-    entry: &Entry,
+fn read_parameter(
+    reader: &mut JobFileReader<'_>,
+    entry: &YamlEntry,
     learner: Option<&Learner>,
-    said: &BTreeMap<String, Value>,
+    task_params: &BTreeMap<String, Value>,
 ) -> Option<(&'static str, Value)> {
     let at = join("train", &entry.key);
     let Some(learner) = learner else {
         reader.json(&entry.value, &at);
         return None;
     };
-    let name = named(reader, entry, learner, &at)?.name;
+    let name = resolve_parameter(reader, entry, learner, &at)?.name;
     if let Some(place) = reader.spans.get(&at) {
         // Later errors refer to the parameter by its canonical name.
         reader.spans.insert(join("train", name), place);
         reader.spans.insert(join("train.params", name), place);
     }
     let value = reader.json(&entry.value, &at)?;
-    let mut alone = said.clone();
-    alone.insert(name.to_owned(), value.clone());
+    let mut isolated = task_params.clone();
+    isolated.insert(name.to_owned(), value.clone());
     // Ignore errors about other parameters here. They are reported once all parameters have been read.
-    let own = |error: &LearnError| !matches!(error, LearnError::Param { name: wrong, .. } if wrong != name);
-    if let Some(error) = (learner.check)(&alone).err().filter(own) {
+    let concerns_this_param = |error: &LearnError| !matches!(error, LearnError::Param { name: wrong, .. } if wrong != name);
+    if let Some(error) = (learner.check)(&isolated).err().filter(concerns_this_param) {
         let place = reader.place(&at, &entry.value);
-        refuse(reader, place, &at, &error);
+        report_learn_error(reader, place, &at, &error);
         return None;
     }
     Some((name, value))
 }
 
 /// Finds the parameter that a key refers to by name or alias. Records an error if there is none.
-pub fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str) -> Option<&'static Param> {
+pub fn resolve_parameter(
+    reader: &mut JobFileReader<'_>,
+    entry: &YamlEntry,
+    learner: &Learner,
+    at: &str,
+) -> Option<&'static ParameterSpec> {
     let key = shorten(&entry.key);
-    match learner.named(&entry.key) {
-        Named::Param(param) => return Some(param),
-        Named::Same(param) => {
+    match learner.lookup_parameter(&entry.key) {
+        ParameterLookup::Param(param) => return Some(param),
+        ParameterLookup::Alias(param) => {
             reader.note(entry.place, at, format!("`{key}` is treated as `{}`", param.name));
             return Some(param);
         }
-        Named::Foreign(answer) => {
-            reader.error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name)).help(answer);
+        ParameterLookup::External(migration_hint) => {
+            reader.error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name)).help(migration_hint);
         }
-        Named::Later => {
+        ParameterLookup::Reserved => {
             let hint = format!("run `sheaf algorithms {}` to list the supported parameters", learner.name);
-            reader.not_yet(entry.place, at, &format!("`{key}` of `{}`", learner.name)).help(hint);
+            reader.not_supported_yet(entry.place, at, &format!("`{key}` of `{}`", learner.name)).help(hint);
         }
-        Named::Unknown => {
+        ParameterLookup::Unknown => {
             let names: Vec<&str> = learner.params.iter().map(|param| param.name).collect();
             reader
                 .error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name))
@@ -161,18 +170,18 @@ pub fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str
 }
 
 /// Validates the parameters in combination.
-fn together(reader: &mut Reader<'_>, node: &Node, learner: &Learner, params: &BTreeMap<String, Value>) {
+fn validate_combination(reader: &mut JobFileReader<'_>, node: &YamlNode, learner: &Learner, params: &BTreeMap<String, Value>) {
     if let Err(error) = (learner.check)(params) {
         let at = match &error {
             LearnError::Param { name, .. } => join("train", name),
             LearnError::Data(_) | LearnError::Malformed { .. } => "train".to_owned(),
         };
         let place = reader.spans.nearest(&at).unwrap_or(node.place);
-        refuse(reader, place, &at, &error);
+        report_learn_error(reader, place, &at, &error);
     }
 }
 
-fn refuse(reader: &mut Reader<'_>, place: Place, at: &str, error: &LearnError) {
+fn report_learn_error(reader: &mut JobFileReader<'_>, place: SourceSpan, at: &str, error: &LearnError) {
     match error {
         LearnError::Param { message, hint, .. } => {
             reader.error(place, at, format!("`{at}`: {message}")).hint.clone_from(hint);
@@ -181,7 +190,7 @@ fn refuse(reader: &mut Reader<'_>, place: Place, at: &str, error: &LearnError) {
     }
 }
 
-fn role(reader: &mut Reader<'_>, entry: &Entry, role: &mut Option<String>) {
+fn read_role_shorthand(reader: &mut JobFileReader<'_>, entry: &YamlEntry, role: &mut Option<String>) {
     let at = join("train", &entry.key);
     let long = join("columns", &entry.key);
     let Some(name) = reader.name(&entry.value, &at) else { return };
@@ -200,12 +209,13 @@ fn role(reader: &mut Reader<'_>, entry: &Entry, role: &mut Option<String>) {
 
 /// Returns the JSON Schema of the section, in which the allowed parameters depend on the algorithm.
 pub fn schema() -> Value {
-    let of = |learner: &Learner| {
-        let own = properties(learner.params);
-        let names: Vec<&str> = ["algorithm", "target", "weight"].into_iter().chain(own.keys().map(String::as_str)).collect();
+    let learner_schema = |learner: &Learner| {
+        let param_schemas = schema_properties(learner.params);
+        let names: Vec<&str> =
+            ["algorithm", "target", "weight"].into_iter().chain(param_schemas.keys().map(String::as_str)).collect();
         json!({
             "if": {"required": ["algorithm"], "properties": {"algorithm": {"const": learner.name}}},
-            "then": {"propertyNames": {"enum": names}, "properties": own}
+            "then": {"propertyNames": {"enum": names}, "properties": param_schemas}
         })
     };
     json!({
@@ -219,6 +229,6 @@ pub fn schema() -> Value {
             "target": {"type": "string", "description": "Short for columns.target"},
             "weight": {"type": "string", "description": "Short for columns.weight"}
         },
-        "allOf": registry::learners().map(of).collect::<Vec<_>>()
+        "allOf": registry::learners().map(learner_schema).collect::<Vec<_>>()
     })
 }

@@ -4,30 +4,34 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use sheaf_learn::metrics::{self, Metric};
+use sheaf_learn::metrics::{self, MetricDefinition};
 use sheaf_learn::registry;
-use sheaf_learn::search::{Domain, Method};
-use sheaf_learn::task::Task;
+use sheaf_learn::search::{SearchDomain, SearchMethod};
+use sheaf_learn::task::PredictionTask;
 
-use super::{evaluate, space};
-use crate::file::read::{Fields, Grammar, Reader};
-use crate::file::set;
-use crate::file::yaml::Node;
-use crate::length::Length;
-use crate::{Job, JobError, MOST_TRIALS, Split, Train, Tune};
+use super::{evaluate, search_space};
+use crate::duration::JobDuration;
+use crate::file::overrides;
+use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::yaml::YamlNode;
+use crate::{Job, JobError, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
 
-const METHODS: [(&str, Method); 4] =
-    [("grid", Method::Grid), ("random", Method::Random), ("tpe", Method::Tpe), ("halving", Method::Halving)];
+const METHODS: [(&str, SearchMethod); 4] = [
+    ("grid", SearchMethod::Grid),
+    ("random", SearchMethod::Random),
+    ("tpe", SearchMethod::Tpe),
+    ("halving", SearchMethod::Halving),
+];
 
 /// Default number of trials for methods other than grid search.
-const TRIALS: usize = 30;
+const DEFAULT_TRIALS: usize = 30;
 
-const TUNE: Grammar = Grammar {
-    what: "`tune`",
+const TUNE: MapGrammar = MapGrammar {
+    description: "`tune`",
     keys: &["search", "trials", "folds", "metric", "maximize", "minimize", "space", "prune", "refit", "budget", "seed"],
     hidden: &[],
-    later: &[],
-    peers: &[
+    reserved: &[],
+    migration_hints: &[
         ("cv", "write `folds`"),
         ("numFolds", "write `folds`"),
         ("n_iter", "write `trials`"),
@@ -45,23 +49,23 @@ const TUNE: Grammar = Grammar {
 };
 
 /// Copies `tune.folds` to `split.folds`, for which it is a shorthand, so that the split parser handles it.
-pub fn lend_folds(reader: &mut Reader<'_>, root: &mut Node) {
+pub fn copy_folds_to_split(reader: &mut JobFileReader<'_>, root: &mut YamlNode) {
     let folds_of = |section: &str| root.entry(section)?.value.entry("folds").cloned();
     let Some(folds) = folds_of("tune") else { return };
     if folds_of("split").is_some() {
         reader.error(folds.place, "tune.folds", "`folds` is set in both `tune` and `split`").help("keep one of them");
-    } else if let Err((message, _)) = set::put(root, "", "split.folds", folds.value) {
+    } else if let Err((message, _)) = overrides::set_at_path(root, "", "split.folds", folds.value) {
         reader.error(folds.place, "tune.folds", message);
     }
 }
 
 /// Parses the section into a job whose other sections are already parsed. Validation that depends on those sections is
 /// skipped if they have errors.
-pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, job: &mut Job) {
+pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: Vec<TrainSpec>, job: &mut Job) {
     if node.is_none() && learners.len() < 2 {
         return;
     }
-    let empty = set::value("{}");
+    let empty = overrides::parse_value("{}");
     if node.is_none() {
         reader.spans.insert("tune", reader.spans.get("train").unwrap_or_default());
     }
@@ -71,10 +75,10 @@ pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, 
     let Some(task) = learners.first().and_then(task_of) else {
         return reader.error_at("tune", "`tune` requires `train`").help("add `train`, or remove the section");
     };
-    let (metric, maximize) = goal(reader, &fields, job, task).unwrap_or_default();
-    let mut tune = Tune {
-        search: Method::Grid,
-        trials: TRIALS,
+    let (metric, maximize) = read_objective(reader, &fields, job, task).unwrap_or_default();
+    let mut tune = TuneSpec {
+        search: SearchMethod::Grid,
+        trials: DEFAULT_TRIALS,
         metric,
         maximize,
         learners,
@@ -87,36 +91,43 @@ pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, 
         only: None,
     };
     if let Some(node) = fields.get("space") {
-        space::read(reader, node, job, &mut tune);
+        search_space::read(reader, node, job, &mut tune);
     }
     if reader.diagnostics.is_empty() {
-        method(reader, &fields, &mut tune);
+        read_search_method(reader, &fields, &mut tune);
         job.tune = Some(Box::new(tune.clone()));
-        whole(reader, job, &tune);
-        values(reader, job, &tune, task);
+        validate_search(reader, job, &tune);
+        validate_candidates(reader, job, &tune, task);
     }
 }
 
-fn task_of(train: &Train) -> Option<Task> {
+fn task_of(train: &TrainSpec) -> Option<PredictionTask> {
     registry::task(&train.algorithm, &train.params)
 }
 
 /// Reads the metric to optimize, and whether higher values are better.
-pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task: Task) -> Option<(String, bool)> {
-    let said: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
-    let (key, name) = match said[..] {
+pub(super) fn read_objective(
+    reader: &mut JobFileReader<'_>,
+    fields: &MapFields<'_>,
+    job: &Job,
+    task: PredictionTask,
+) -> Option<(String, bool)> {
+    let given: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
+    let (key, name) = match given[..] {
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
-        [(key, node)] => (key, evaluate::named(reader, node, &fields.at(key), &job.evaluate)?),
+        [(key, node)] => (key, evaluate::read_metric_name(reader, node, &fields.path_of(key), &job.evaluate)?),
         _ => {
-            reader.error_at(&fields.path, "only one metric can be optimized").help("keep one of `metric`, `maximize` and `minimize`");
+            reader
+                .error_at(&fields.path, "only one metric can be optimized")
+                .help("keep one of `metric`, `maximize` and `minimize`");
             return None;
         }
     };
-    let at = &fields.at(key);
-    match (Metric::parse(task, &name), key) {
+    let at = &fields.path_of(key);
+    match (MetricDefinition::parse(task, &name), key) {
         (Ok(metric), "metric") => return Some((name, metric.higher_is_better)),
         (Err(_), _) if job.evaluate.is_built_in(&name) => {
-            let hint = format!("write one of: {}", metrics::instead(task, &name).join(", "));
+            let hint = format!("write one of: {}", metrics::suggest_metrics(task, &name).join(", "));
             reader.error_at(at, format!("`{name}` is not a metric of {} models", task.name())).help(hint);
         }
         (Err(_), "metric") => {
@@ -128,8 +139,8 @@ pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task
     Some((name, key == "maximize"))
 }
 
-fn budget(reader: &mut Reader<'_>, node: &Node) -> Option<u64> {
-    let length = reader.json(node, "tune.budget")?.as_str().and_then(Length::read);
+fn budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
+    let length = reader.json(node, "tune.budget")?.as_str().and_then(JobDuration::parse);
     if length.is_none() {
         reader.expected(node, "tune.budget", "a duration").help("write `90s`, `30min` or `2h`");
     }
@@ -138,44 +149,50 @@ fn budget(reader: &mut Reader<'_>, node: &Node) -> Option<u64> {
 
 /// Reads the search method, the number of trials and the pruning flag. The default is grid search if the space is
 /// finite and `trials` is not set, and TPE otherwise.
-fn method(reader: &mut Reader<'_>, fields: &Fields<'_>, tune: &mut Tune) {
-    let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MOST_TRIALS as i128)).map(|n| n as usize);
-    let word = fields.get("search").and_then(|n| reader.word(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
+fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tune: &mut TuneSpec) {
+    let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MAX_TRIALS as i128)).map(|n| n as usize);
+    let word = fields.get("search").and_then(|n| reader.keyword(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
     let size = tune.space().size();
-    let usual = if size.is_some() && trials.is_none() { Method::Grid } else { Method::Tpe };
-    tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == word).map_or(usual, |(_, method)| method);
+    let default_method = if size.is_some() && trials.is_none() { SearchMethod::Grid } else { SearchMethod::Tpe };
+    tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == word).map_or(default_method, |(_, method)| method);
     let prune = fields.get("prune").and_then(|n| reader.boolean(n, "tune.prune"));
-    tune.prune = prune.unwrap_or(matches!(tune.search, Method::Random | Method::Tpe));
-    let most = trials.unwrap_or(if tune.search == Method::Grid { MOST_TRIALS } else { TRIALS });
-    tune.trials = most.min(size.unwrap_or(most));
-    let has_rounds = |train: &Train| registry::learner(&train.algorithm).is_ok_and(|learner| learner.effort().is_some());
+    tune.prune = prune.unwrap_or(matches!(tune.search, SearchMethod::Random | SearchMethod::Tpe));
+    let max_trials = trials.unwrap_or(if tune.search == SearchMethod::Grid { MAX_TRIALS } else { DEFAULT_TRIALS });
+    tune.trials = max_trials.min(size.unwrap_or(max_trials));
+    let has_rounds =
+        |train: &TrainSpec| registry::learner(&train.algorithm).is_ok_and(|learner| learner.budget_parameter().is_some());
     match (tune.search, size) {
-        (Method::Grid, None) => {
-            let range = tune.space.iter().position(|axis| matches!(axis.domain, Domain::Range(_))).unwrap_or_default();
+        (SearchMethod::Grid, None) => {
+            let range = tune.space.iter().position(|axis| matches!(axis.domain, SearchDomain::Range(_))).unwrap_or_default();
             reader
                 .error_at(&format!("tune.space[{range}]"), "grid search cannot enumerate a range")
                 .help("add `steps: 10` to the range, or write `search: tpe`");
         }
-        (Method::Grid, Some(size)) if size > most => {
+        (SearchMethod::Grid, Some(size)) if size > max_trials => {
             reader
-                .error_at("tune.space", format!("the grid has {size} trials, more than {most}"))
+                .error_at("tune.space", format!("the grid has {size} trials, more than {max_trials}"))
                 .help("list fewer values, or write `search: tpe`");
         }
-        (Method::Halving, _) if !tune.learners.iter().all(has_rounds) => {
+        (SearchMethod::Halving, _) if !tune.learners.iter().all(has_rounds) => {
             let hint = "write `search: random`, which prunes poor trials after their first folds";
-            reader.error_at("tune.search", "successive halving varies the number of trees or epochs, but one of the learners has neither").help(hint);
+            reader
+                .error_at(
+                    "tune.search",
+                    "successive halving varies the number of trees or epochs, but one of the learners has neither",
+                )
+                .help(hint);
         }
         _ => {}
     }
 }
 
-fn whole(reader: &mut Reader<'_>, job: &Job, tune: &Tune) {
+fn validate_search(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpec) {
     if tune.space.is_empty() && tune.learners.len() < 2 {
         reader
             .error_at("tune", "there is nothing to search")
             .help("write `space: {train.l2: {log: [1e-6, 1]}}`, or list learners in `train`");
     }
-    if job.folds().is_none() && !job.split.as_ref().is_some_and(Split::has_validation) {
+    if job.folds().is_none() && !job.split.as_ref().is_some_and(SplitSpec::has_validation) {
         let message = "comparing candidates requires validation rows or cross-validation folds, but the job has neither";
         reader.error_at("tune", message).help("add `folds: 5` or `validation: 0.2` to `split`");
     }
@@ -183,28 +200,38 @@ fn whole(reader: &mut Reader<'_>, job: &Job, tune: &Tune) {
 
 /// Checks that all learners have the same task, and that each listed value and range bound is valid in combination with
 /// at least some values of the other settings.
-fn values(reader: &mut Reader<'_>, job: &Job, tune: &Tune, task: Task) {
-    let unlike = |train: &Train| match task_of(train) {
-        _ if train.params.contains_key("warm_start") => {
-            Err(JobError::at("train.warm_start", "`warm_start` cannot be used in a search, which trains every model from scratch").hint("remove it"))
-        }
-        Some(own) if own != task => {
-            let message = format!("`{}` has the task {}, but the first learner has the task {}", train.algorithm, own.name(), task.name());
+fn validate_candidates(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpec, task: PredictionTask) {
+    let check_learner = |train: &TrainSpec| match task_of(train) {
+        _ if train.params.contains_key("warm_start") => Err(JobError::at(
+            "train.warm_start",
+            "`warm_start` cannot be used in a search, which trains every model from scratch",
+        )
+        .hint("remove it")),
+        Some(learner_task) if learner_task != task => {
+            let message = format!(
+                "`{}` has the task {}, but the first learner has the task {}",
+                train.algorithm,
+                learner_task.name(),
+                task.name()
+            );
             Err(JobError::at("train", message).hint("give all learners the same `task` or `objective`"))
         }
         _ => Ok(()),
     };
     for (number, train) in tune.learners.iter().enumerate() {
-        if let Err(error) = unlike(train) {
+        if let Err(error) = check_learner(train) {
             reader.error_at(&format!("train[{number}]"), error.message).hint = error.hint;
             return;
         }
     }
     for (number, axis) in tune.space.iter().enumerate() {
-        for (learner, value) in axis.learners.iter().flat_map(|at| axis.domain.corners().into_iter().map(|value| (*at, value))) {
-            let tried = tune.space().beside(learner, axis, &value).into_iter();
-            let mut tried =
-                tried.map(|candidate| job.of_candidate(&candidate).and_then(|own| own.train.iter().try_for_each(unlike)));
+        for (learner, value) in
+            axis.learners.iter().flat_map(|at| axis.domain.boundary_values().into_iter().map(|value| (*at, value)))
+        {
+            let tried = tune.space().validation_candidates(learner, axis, &value).into_iter();
+            let mut tried = tried.map(|candidate| {
+                job.with_candidate(&candidate).and_then(|learner_task| learner_task.train.iter().try_for_each(check_learner))
+            });
             if let (Some(Err(error)), false) = (tried.next(), tried.any(|other| other.is_ok())) {
                 reader.error_at(&format!("tune.space[{number}]"), format!("`{}`: {}", error.path, error.message)).hint =
                     error.hint;
@@ -215,18 +242,18 @@ fn values(reader: &mut Reader<'_>, job: &Job, tune: &Tune, task: Task) {
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
-    let measure = json!({"type": "string", "description": "A built-in metric, or a custom metric defined in evaluate.metrics"});
+    let metric = json!({"type": "string", "description": "A built-in metric, or a custom metric defined in evaluate.metrics"});
     json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
             "search": {"enum": METHODS.map(|(name, _)| name)},
-            "trials": {"type": "integer", "minimum": 1, "maximum": MOST_TRIALS},
+            "trials": {"type": "integer", "minimum": 1, "maximum": MAX_TRIALS},
             "folds": {"type": "integer", "minimum": 2, "description": "Short for split.folds"},
             "metric": {"enum": evaluate::all_metrics()},
-            "maximize": measure,
-            "minimize": measure,
-            "space": space::schema(),
+            "maximize": metric,
+            "minimize": metric,
+            "space": search_space::schema(),
             "prune": {"type": "boolean", "description": "Stop trials that are worse than the median after a fold"},
             "refit": {"type": "boolean", "default": true, "description": "Retrain the best candidate on the training and validation rows"},
             "budget": {"type": "string", "description": "Time budget after which no new trial starts: 90s, 30min, 2h"},

@@ -13,21 +13,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use cases::MOST_SLICES;
+pub use cases::MAX_SLICES;
 
-use self::cases::Cases;
-use self::waves::Waves;
+use self::cases::CaseBuilder;
+use self::waves::WaveEvaluator;
 use super::clusters::ClusterMetrics;
-use super::formula::Measures;
-use super::program::{DEFAULT_PER_PASS, Metrics, of_queries};
-use super::scoring::Scoring;
-use super::table::Metric;
+use super::formula::CustomMetrics;
+use super::program::{DEFAULT_PER_PASS, MetricsEvaluator, query_evaluator};
+use super::registry::MetricDefinition;
+use super::scoring::EvaluationScorer;
 use crate::algorithm::LearnError;
-use crate::explain::sample::Sample;
-use crate::kernels::Level;
-use crate::model::{Model, Task};
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Schema, Segment};
+use crate::explain::sample::RowSample;
+use crate::kernels::SimdLevel;
+use crate::model::{Model, PredictionTask};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedSchema};
 
 /// The name of this program in the program registry.
 pub const NAME: &str = "assess";
@@ -35,9 +35,9 @@ pub const NAME: &str = "assess";
 /// The parameters of the `assess` program. Slices, replicates and shuffles apply to the first model only.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Assessment {
+pub struct AssessmentSpec {
     /// The task of the models.
-    pub task: Task,
+    pub task: PredictionTask,
     /// The models, which share the same features. If empty, the feature columns already contain scores.
     pub models: Vec<Model>,
     /// The decision threshold to use if `models` is empty.
@@ -45,11 +45,11 @@ pub struct Assessment {
     /// The number of leading columns that are features.
     pub features: usize,
     /// The data split to evaluate.
-    pub segment: Segment,
+    pub segment: DataSplit,
     /// The names of the built-in metrics to compute.
     pub metrics: Vec<String>,
     /// The custom metrics to compute.
-    pub measures: Measures,
+    pub measures: CustomMetrics,
     /// The slicings. Each lists the indices of one or more string columns whose value combinations define the slices.
     pub slices: Vec<Vec<usize>>,
     /// The index of the integer column of sampling keys. Rows with the same key are sampled together.
@@ -62,13 +62,13 @@ pub struct Assessment {
     pub repeats: u32,
     /// A sample of the entire split that supplies the shuffled values. Shuffling within a shard would not suffice,
     /// because its rows may be similar.
-    pub donors: Sample,
+    pub donors: RowSample,
 }
 
-impl Assessment {
+impl AssessmentSpec {
     /// Creates an assessment that only computes the metrics of `models`, with no slices, replicates or shuffles.
-    pub fn of(task: Task, models: Vec<Model>, features: usize, segment: Segment, metrics: Vec<String>) -> Self {
-        let (cut, measures, donors) = (crate::decision::EVEN, Measures::default(), Sample::default());
+    pub fn new(task: PredictionTask, models: Vec<Model>, features: usize, segment: DataSplit, metrics: Vec<String>) -> Self {
+        let (cut, measures, donors) = (crate::decision::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
         Self {
             task,
             models,
@@ -89,7 +89,7 @@ impl Assessment {
 
 /// The metric values of one case.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Measured {
+pub struct CaseMetrics {
     /// The number of rows.
     pub rows: u64,
     /// The values by metric name. `None` if a metric is undefined.
@@ -98,7 +98,7 @@ pub struct Measured {
     pub undefined: BTreeMap<String, String>,
 }
 
-impl Measured {
+impl CaseMetrics {
     /// Returns the value of a metric, or `None` if it is undefined or was not computed.
     pub fn value(&self, metric: &str) -> Option<f64> {
         self.metrics.get(metric).copied().flatten()
@@ -106,25 +106,25 @@ impl Measured {
 }
 
 /// The values that identify a slice, one per slice column. `None` is null.
-pub type Values = Vec<Option<String>>;
+pub type SliceValues = Vec<Option<String>>;
 
 /// The result of the `assess` program.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Assessed {
+pub struct AssessmentResult {
     /// The metrics of each model over all rows.
-    pub models: Vec<Measured>,
+    pub models: Vec<CaseMetrics>,
     /// For each slicing, the metrics of its slices, sorted by slice values.
-    pub slices: Vec<Vec<(Values, Measured)>>,
+    pub slices: Vec<Vec<(SliceValues, CaseMetrics)>>,
     /// The metrics of each Poisson bootstrap replicate, in which every row is repeated a Poisson(1) number of times
     /// (Hanley and MacGibbon 2006).
-    pub replicates: Vec<Measured>,
+    pub replicates: Vec<CaseMetrics>,
     /// For each feature, the metrics of each shuffle.
-    pub shuffled: Vec<Vec<Measured>>,
+    pub shuffled: Vec<Vec<CaseMetrics>>,
 }
 
-impl Assessed {
+impl AssessmentResult {
     /// Returns the value of `metric` in every replicate.
-    pub fn replicates_of(&self, metric: &str) -> Vec<Option<f64>> {
+    pub fn replicate_values(&self, metric: &str) -> Vec<Option<f64>> {
         self.replicates.iter().map(|replicate| replicate.value(metric)).collect()
     }
 }
@@ -133,43 +133,57 @@ impl Assessed {
 ///
 /// # Errors
 /// Returns an error if the parameters are inconsistent with each other or with the schema.
-pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    let asked: Assessment = crate::statistics::params(spec)?;
-    let features = spec.schema.features.iter().take(asked.features).cloned().collect();
-    let schema = Schema { features, classes: spec.schema.classes.clone() };
-    asked.models.iter().try_for_each(|model| model.check(&schema))?;
-    let task = asked.task;
-    if asked.models.iter().any(|model| model.task() != task) || (asked.models.is_empty() && task == Task::Cluster) {
+pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let assessment: AssessmentSpec = crate::statistics::parse_params(spec)?;
+    let features = spec.schema.features.iter().take(assessment.features).cloned().collect();
+    let schema = EncodedSchema { features, classes: spec.schema.classes.clone() };
+    assessment.models.iter().try_for_each(|model| model.check(&schema))?;
+    let task = assessment.task;
+    if assessment.models.iter().any(|model| model.task() != task)
+        || (assessment.models.is_empty() && task == PredictionTask::Cluster)
+    {
         return Err(LearnError::param(NAME, format!("expected models for the task {}", task.name())));
     }
-    let metrics = asked.metrics.iter().map(|name| Metric::parse(task, name)).collect::<Result<Vec<_>, _>>()?;
-    let cases = Cases::new(&asked, &spec.schema, &schema, level)?;
+    let metrics = assessment.metrics.iter().map(|name| MetricDefinition::parse(task, name)).collect::<Result<Vec<_>, _>>()?;
+    let cases = CaseBuilder::new(&assessment, &spec.schema, &schema, level)?;
     let outputs = cases.outputs;
     Ok(match task {
-        Task::Cluster => {
+        PredictionTask::Cluster => {
             let names: Vec<&str> = metrics.iter().map(|metric| metric.name).collect();
             let of = |model: &Model| match model {
                 Model::Clusters(model) => Some(ClusterMetrics::new(model, &schema, level, [true; 3], names.clone())),
                 _ => None,
             };
-            Box::new(Erased(Waves { each: asked.models.iter().filter_map(of).collect(), cases, is_brief: false }))
+            Box::new(ErasedAlgorithm(WaveEvaluator {
+                evaluators: assessment.models.iter().filter_map(of).collect(),
+                cases,
+                is_single_step: false,
+            }))
         }
-        Task::Ranking => {
-            let each = cases.cuts.iter().map(|_| of_queries(Scoring::of_columns(outputs), &metrics)).collect();
-            Box::new(Erased(Waves { each, cases, is_brief: false }))
+        PredictionTask::Ranking => {
+            let each = cases
+                .thresholds
+                .iter()
+                .map(|_| query_evaluator(EvaluationScorer::from_leading_columns(outputs), &metrics))
+                .collect();
+            Box::new(ErasedAlgorithm(WaveEvaluator { evaluators: each, cases, is_single_step: false }))
         }
         _ => {
             let per_pass = DEFAULT_PER_PASS;
-            let of = |cut: &f64| Metrics {
+            let of = |cut: &f64| MetricsEvaluator {
                 task,
-                scoring: Scoring::of_columns(outputs),
+                scoring: EvaluationScorer::from_leading_columns(outputs),
                 metrics: metrics.clone(),
                 per_pass,
-                cut: *cut,
-                is_drawn: false,
+                threshold: *cut,
+                with_curves: false,
             };
             let is_brief = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
-            Box::new(Erased(Waves { each: cases.cuts.iter().map(of).collect(), cases, is_brief }))
+            Box::new(ErasedAlgorithm(WaveEvaluator {
+                evaluators: cases.thresholds.iter().map(of).collect(),
+                cases,
+                is_single_step: is_brief,
+            }))
         }
     })
 }

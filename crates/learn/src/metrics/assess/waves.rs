@@ -7,35 +7,35 @@ use std::any::Any;
 
 use serde::{Deserialize, Serialize};
 
-use super::cases::{Case, Cases, Common, MOST_SLICES};
-use super::{Assessed, Measured, Values};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::metrics::formula::Total;
-use crate::metrics::program::Metrics;
+use super::cases::{AssessmentCase, CaseBuilder, MAX_SLICES, SharedCaseCache};
+use super::{AssessmentResult, CaseMetrics, SliceValues};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::metrics::formula::TermTotal;
+use crate::metrics::program::MetricsEvaluator;
 use crate::metrics::{DEFAULT_PER_PASS, MetricsOutput};
 use crate::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
 use crate::shard::EncodedShard;
-use crate::statistics::{Runs, merge_runs};
+use crate::statistics::{SortedRuns, merge_runs};
 
 /// The maximum number of cases in a wave, regardless of their size.
-const AT_ONCE: usize = 256;
+const MAX_CASES_PER_WAVE: usize = 256;
 
 /// Runs the evaluation algorithm `A` over all cases, one wave at a time.
-pub(super) struct Waves<A> {
+pub(super) struct WaveEvaluator<A> {
     /// One evaluator per model.
-    pub each: Vec<A>,
-    pub cases: Cases,
+    pub evaluators: Vec<A>,
+    pub cases: CaseBuilder,
     /// True if an evaluation takes a single step and its partial is just a few sums.
-    pub is_brief: bool,
+    pub is_single_step: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct State<S> {
+pub(super) struct WaveState<S> {
     /// The pending cases with their row counts, in reverse order of execution.
-    waiting: Vec<(Case, u64)>,
+    waiting: Vec<(AssessmentCase, u64)>,
     /// The cases of the current wave. Empty until the rows have been counted.
     pub wave: Vec<RunningCase<S>>,
-    found: Assessed,
+    found: AssessmentResult,
     /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     pub capacity: ShuffleCapacity,
@@ -44,72 +44,77 @@ pub(super) struct State<S> {
 /// A case of the current wave.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RunningCase<S> {
-    case: Case,
+    case: AssessmentCase,
     /// The number of scores that workers retain for this case.
     scores: u64,
     /// The totals of the custom metric terms, or `None` before the case's first step.
-    terms: Option<Vec<Total>>,
+    terms: Option<Vec<TermTotal>>,
     pub state: S,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Partial<P> {
+pub(super) enum WavePartial<P> {
     /// The total row count, and the row count of each slice.
-    Count(u64, Vec<Runs<Values, u64>>),
+    Count(u64, Vec<SortedRuns<SliceValues, u64>>),
     /// For each case, the evaluator's partial and the totals of the custom metric terms.
-    Wave(Vec<(Option<P>, Vec<Option<Total>>)>),
+    Wave(Vec<(Option<P>, Vec<Option<TermTotal>>)>),
     /// A shard did not have the expected columns.
     Unfit,
 }
 
-impl<P: Merge> Merge for Partial<P> {
+impl<P: MergeablePartial> MergeablePartial for WavePartial<P> {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (Partial::Count(rows, slicings), Partial::Count(more, others)) => {
+            (WavePartial::Count(rows, slicings), WavePartial::Count(more, others)) => {
                 *rows += more;
                 for (slices, others) in slicings.iter_mut().zip(others) {
                     merge_runs(slices, others);
-                    slices.truncate(MOST_SLICES + 1);
+                    slices.truncate(MAX_SLICES + 1);
                 }
             }
-            (Partial::Wave(left), Partial::Wave(right)) => {
+            (WavePartial::Wave(left), WavePartial::Wave(right)) => {
                 for (left, right) in left.iter_mut().zip(right) {
                     left.0.merge(right.0);
                     left.1.merge(right.1);
                 }
             }
-            (left, _) => *left = Partial::Unfit,
+            (left, _) => *left = WavePartial::Unfit,
         }
     }
 }
 
 /// The rows and evaluator state of one case in one shard.
-struct Made<L> {
-    case: Case,
+struct ShardCase<L> {
+    case: AssessmentCase,
     rows: EncodedShard,
-    totals: Vec<Option<Total>>,
+    totals: Vec<Option<TermTotal>>,
     local: L,
 }
 
 /// The state that a worker retains for one shard between steps.
 #[derive(Default)]
-pub(super) struct Local<L> {
-    common: Common,
-    wave: Vec<Made<L>>,
+pub(super) struct WaveShardState<L> {
+    common: SharedCaseCache,
+    wave: Vec<ShardCase<L>>,
 }
 
-impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
-    fn plan_cases(&self, state: &mut State<A::State>, rows: u64, slicings: Vec<Runs<Values, u64>>) -> Result<(), LearnError> {
-        state.waiting = self.cases.whole().map(|case| (case, rows)).collect();
+impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> WaveEvaluator<A> {
+    fn plan_cases(
+        &self,
+        state: &mut WaveState<A::State>,
+        rows: u64,
+        slicings: Vec<SortedRuns<SliceValues, u64>>,
+    ) -> Result<(), LearnError> {
+        state.waiting = self.cases.non_slice_cases().map(|case| (case, rows)).collect();
         for (slicing, slices) in slicings.into_iter().enumerate() {
-            if slices.len() > MOST_SLICES {
-                let names: Vec<&str> = self.cases.asked.slices[slicing].iter().map(|at| self.cases.names[*at].as_str()).collect();
+            if slices.len() > MAX_SLICES {
+                let names: Vec<&str> = self.cases.spec.slices[slicing].iter().map(|at| self.cases.names[*at].as_str()).collect();
                 let names = names.join(",");
                 return Err(LearnError::Data(format!(
-                    "`{names}` has more than {MOST_SLICES} slices: group its values into fewer categories in `prepare`"
+                    "`{names}` has more than {MAX_SLICES} slices: group its values into fewer categories in `prepare`"
                 )));
             }
-            state.waiting.extend(slices.into_iter().map(|(values, rows)| (Case::Slice(slicing, values), rows)));
+            state.waiting.extend(slices.into_iter().map(|(values, rows)| (AssessmentCase::Slice(slicing, values), rows)));
         }
         state.waiting.reverse();
         Ok(())
@@ -119,46 +124,53 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
     ///
     /// Such cases share a wave, so that a shard is read from memory once for all models. The first model is excluded,
     /// because other cases reuse its scores.
-    fn is_passing(&self, case: &Case) -> bool {
-        self.is_brief && case.model() > 0
+    fn is_streamed(&self, case: &AssessmentCase) -> bool {
+        self.is_single_step && case.model() > 0
     }
 
     /// Builds the rows of a case and prepares its evaluator state for the step.
-    fn made(&self, (case, message): &(Case, A::Message), segment: &EncodedShard, common: &mut Common) -> Made<A::Local> {
-        let ((rows, totals), mut local) = (self.cases.make(case, segment, common), A::Local::default());
-        self.each[case.model()].advance(message, &[], &rows, &mut local);
-        Made { case: case.clone(), rows, totals, local }
+    fn prepare_case(
+        &self,
+        (case, message): &(AssessmentCase, A::StepInput),
+        segment: &EncodedShard,
+        cache: &mut SharedCaseCache,
+    ) -> ShardCase<A::ShardState> {
+        let ((rows, totals), mut local) = (self.cases.build_case(case, segment, cache), A::ShardState::default());
+        self.evaluators[case.model()].advance_shard_state(message, &[], &rows, &mut local);
+        ShardCase { case: case.clone(), rows, totals, local }
     }
 
     /// Fills the next wave if the current one has ended.
-    fn next_wave(&self, state: &mut State<A::State>) -> Result<Progress, LearnError> {
+    fn next_wave(&self, state: &mut WaveState<A::State>) -> Result<AlgorithmProgress, LearnError> {
         if !state.wave.is_empty() {
-            return Ok(Progress::Continue);
+            return Ok(AlgorithmProgress::Continue);
         }
         // All rows of a wave may lie on one worker, as when the table is sorted by the column of the slices. Half of that
         // worker's capacity is left for the scores that it keeps.
-        let mut room = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker() / 2);
+        let mut budget = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker() / 2);
         let outputs = self.cases.outputs.max(1) as u64;
-        let held = |(case, rows): &(Case, u64)| if self.is_passing(case) { 0 } else { rows.saturating_mul(outputs) };
-        while let Some(next) =
-            state.waiting.pop_if(|next| state.wave.is_empty() || (held(next) <= room && state.wave.len() < AT_ONCE))
+        let retained_scores =
+            |(case, rows): &(AssessmentCase, u64)| if self.is_streamed(case) { 0 } else { rows.saturating_mul(outputs) };
+        while let Some(next) = state
+            .waiting
+            .pop_if(|next| state.wave.is_empty() || (retained_scores(next) <= budget && state.wave.len() < MAX_CASES_PER_WAVE))
         {
-            let (scores, (case, _)) = (held(&next), next);
-            room = room.saturating_sub(scores);
-            let start = self.each[case.model()].start()?;
+            let (scores, (case, _)) = (retained_scores(&next), next);
+            budget = budget.saturating_sub(scores);
+            let start = self.evaluators[case.model()].start()?;
             state.wave.push(RunningCase { case, scores, terms: None, state: start });
         }
-        Ok(if state.wave.is_empty() { Progress::Done } else { Progress::Continue })
+        Ok(if state.wave.is_empty() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 
     /// Returns how many leading cases of the wave take part in the next step. That is all of them, unless the capacity has
     /// shrunk since the wave began. Cases that have begun never share a step with cases that have not.
-    pub fn count_active(&self, state: &State<A::State>) -> usize {
+    pub fn count_active(&self, state: &WaveState<A::State>) -> usize {
         let Some((first, others)) = state.wave.split_first() else { return 0 };
-        let mut room = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker()).saturating_sub(first.scores);
+        let mut budget = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker()).saturating_sub(first.scores);
         let joins = |running: &&RunningCase<A::State>| {
-            let fits = running.scores <= room;
-            room = room.saturating_sub(running.scores);
+            let fits = running.scores <= budget;
+            budget = budget.saturating_sub(running.scores);
             fits && running.terms.is_some() == first.terms.is_some()
         };
         1 + others.iter().take_while(joins).count()
@@ -167,18 +179,18 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
     /// Calls `update` with each active case and its outcome of a step, and records the cases that are done.
     pub fn update_wave<T>(
         &self,
-        state: &mut State<A::State>,
+        state: &mut WaveState<A::State>,
         outcomes: Vec<T>,
-        update: impl Fn(&A, &mut RunningCase<A::State>, T) -> Result<Progress, LearnError>,
-    ) -> Result<Progress, LearnError> {
+        update: impl Fn(&A, &mut RunningCase<A::State>, T) -> Result<AlgorithmProgress, LearnError>,
+    ) -> Result<AlgorithmProgress, LearnError> {
         let mut outcomes = outcomes.into_iter();
         for mut running in std::mem::take(&mut state.wave) {
-            let measurement = &self.each[running.case.model()];
+            let measurement = &self.evaluators[running.case.model()];
             match outcomes.next().map(|outcome| update(measurement, &mut running, outcome)).transpose()? {
-                None | Some(Progress::Continue) => state.wave.push(running),
-                Some(Progress::Done) => {
+                None | Some(AlgorithmProgress::Continue) => state.wave.push(running),
+                Some(AlgorithmProgress::Done) => {
                     let output = measurement.finish(running.state)?;
-                    self.keep(&mut state.found, running.case, output, &running.terms.unwrap_or_default());
+                    self.record_case(&mut state.found, running.case, output, &running.terms.unwrap_or_default());
                 }
             }
         }
@@ -186,120 +198,125 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
     }
 
     /// Records the metrics of a finished case, including its custom metrics.
-    fn keep(&self, found: &mut Assessed, case: Case, mut output: MetricsOutput, totals: &[Total]) {
-        let segment = self.cases.asked.segment.name();
-        let mut measured = Measured {
+    fn record_case(&self, result: &mut AssessmentResult, case: AssessmentCase, mut output: MetricsOutput, totals: &[TermTotal]) {
+        let segment = self.cases.spec.segment.name();
+        let mut measured = CaseMetrics {
             rows: output.rows.remove(segment).unwrap_or_default(),
             metrics: output.segments.remove(segment).unwrap_or_default(),
             undefined: output.undefined.remove(segment).unwrap_or_default(),
         };
-        for (name, formula) in &self.cases.asked.measures.formulas {
+        for (name, formula) in &self.cases.spec.measures.formulas {
             let value = formula.value(totals);
             measured.metrics.insert(name.clone(), value.ok());
-            measured.undefined.extend(value.err().map(|why| (name.clone(), why.to_owned())));
+            measured.undefined.extend(value.err().map(|reason| (name.clone(), reason.to_owned())));
         }
         match case {
-            Case::Model(model) => found.models[model] = measured,
-            Case::Slice(slicing, values) => found.slices[slicing].push((values, measured)),
-            Case::Replicate(replicate) => found.replicates[replicate as usize] = measured,
-            Case::Shuffled { feature, repeat } => found.shuffled[feature][repeat as usize] = measured,
+            AssessmentCase::Model(model) => result.models[model] = measured,
+            AssessmentCase::Slice(slicing, values) => result.slices[slicing].push((values, measured)),
+            AssessmentCase::Replicate(replicate) => result.replicates[replicate as usize] = measured,
+            AssessmentCase::Shuffled { feature, repeat } => result.shuffled[feature][repeat as usize] = measured,
         }
     }
 }
 
-impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> {
-    type State = State<A::State>;
+impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> DistributedAlgorithm for WaveEvaluator<A> {
+    type State = WaveState<A::State>;
     /// The active cases with their step inputs. An empty list requests the row counts.
-    type Message = Vec<(Case, A::Message)>;
-    type Chapter = ();
-    type Local = Local<A::Local>;
-    type Partial = Partial<A::Partial>;
-    type Output = Assessed;
+    type StepInput = Vec<(AssessmentCase, A::StepInput)>;
+    type BroadcastVariable = ();
+    type ShardState = WaveShardState<A::ShardState>;
+    type Partial = WavePartial<A::Partial>;
+    type Output = AssessmentResult;
 
     fn start(&self) -> Result<Self::State, LearnError> {
-        let asked = &self.cases.asked;
-        let blank = |count: usize| vec![Measured::default(); count];
-        let found = Assessed {
-            models: blank(self.each.len()),
+        let asked = &self.cases.spec;
+        let blank = |count: usize| vec![CaseMetrics::default(); count];
+        let found = AssessmentResult {
+            models: blank(self.evaluators.len()),
             slices: vec![Vec::new(); asked.slices.len()],
             replicates: blank(asked.replicates as usize),
             shuffled: vec![blank(asked.repeats as usize); if asked.repeats > 0 { asked.features } else { 0 }],
         };
-        Ok(State { waiting: Vec::new(), wave: Vec::new(), found, capacity: ShuffleCapacity::default() })
+        Ok(WaveState { waiting: Vec::new(), wave: Vec::new(), found, capacity: ShuffleCapacity::default() })
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
-        self.each.first()?.exchanger()?;
-        Some((self as &dyn Any).downcast_ref::<Waves<Metrics>>()?)
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.evaluators.first()?.as_reduce_scatter()?;
+        Some((self as &dyn Any).downcast_ref::<WaveEvaluator<MetricsEvaluator>>()?)
     }
 
-    fn message(&self, state: &Self::State) -> Self::Message {
+    fn step_input(&self, state: &Self::State) -> Self::StepInput {
         let active = state.wave[..self.count_active(state)].iter();
-        active.map(|running| (running.case.clone(), self.each[running.case.model()].message(&running.state))).collect()
+        active.map(|running| (running.case.clone(), self.evaluators[running.case.model()].step_input(&running.state))).collect()
     }
 
-    fn advance(&self, wave: &Self::Message, _: &[()], shard: &EncodedShard, local: &mut Self::Local) {
-        let mut before = std::mem::take(&mut local.wave);
-        before.retain(|made| wave.iter().any(|(case, _)| *case == made.case));
-        if shard.range(self.cases.asked.segment).is_empty() || !self.cases.fits(shard) {
+    fn advance_shard_state(&self, wave: &Self::StepInput, _: &[()], shard: &EncodedShard, local: &mut Self::ShardState) {
+        let mut previous = std::mem::take(&mut local.wave);
+        previous.retain(|shard_case| wave.iter().any(|(case, _)| *case == shard_case.case));
+        if shard.range(self.cases.spec.segment).is_empty() || !self.cases.matches_schema(shard) {
             return;
         }
-        let segment = shard.segment(self.cases.asked.segment);
-        for step @ (case, message) in wave.iter().filter(|(case, _)| !self.is_passing(case)) {
-            let kept = before.iter().position(|made| made.case == *case).map(|at| before.swap_remove(at));
-            let mut made = kept.unwrap_or_else(|| self.made(step, &segment, &mut local.common));
-            self.each[case.model()].advance(message, &[], &made.rows, &mut made.local);
-            local.wave.push(made);
+        let segment = shard.slice_split(self.cases.spec.segment);
+        for step @ (case, message) in wave.iter().filter(|(case, _)| !self.is_streamed(case)) {
+            let cached = previous.iter().position(|shard_case| shard_case.case == *case).map(|at| previous.swap_remove(at));
+            let mut shard_case = cached.unwrap_or_else(|| self.prepare_case(step, &segment, &mut local.common));
+            self.evaluators[case.model()].advance_shard_state(message, &[], &shard_case.rows, &mut shard_case.local);
+            local.wave.push(shard_case);
         }
     }
 
-    fn local_bytes(&self, local: &Self::Local) -> usize {
-        let of = |made: &Made<A::Local>| made.rows.bytes() + self.each[made.case.model()].local_bytes(&made.local);
-        local.common.bytes() + local.wave.iter().map(of).sum::<usize>()
+    fn shard_state_bytes(&self, local: &Self::ShardState) -> usize {
+        let case_bytes = |shard_case: &ShardCase<A::ShardState>| {
+            shard_case.rows.bytes() + self.evaluators[shard_case.case.model()].shard_state_bytes(&shard_case.local)
+        };
+        local.common.bytes() + local.wave.iter().map(case_bytes).sum::<usize>()
     }
 
-    fn partial(&self, wave: &Self::Message, _: &[()], shard: &EncodedShard, local: &Self::Local) -> Option<Self::Partial> {
-        if shard.range(self.cases.asked.segment).is_empty() {
+    fn partial(&self, wave: &Self::StepInput, _: &[()], shard: &EncodedShard, local: &Self::ShardState) -> Option<Self::Partial> {
+        if shard.range(self.cases.spec.segment).is_empty() {
             return None;
         }
-        if !self.cases.fits(shard) {
-            return Some(Partial::Unfit);
+        if !self.cases.matches_schema(shard) {
+            return Some(WavePartial::Unfit);
         }
-        let rows = shard.segment(self.cases.asked.segment);
+        let rows = shard.slice_split(self.cases.spec.segment);
         if wave.is_empty() {
             let count = |slicing| {
-                let slices = self.cases.slices(slicing, &rows).into_iter().take(MOST_SLICES + 1);
+                let slices = self.cases.slices(slicing, &rows).into_iter().take(MAX_SLICES + 1);
                 slices.map(|(values, rows)| (values, rows.len() as u64)).collect()
             };
-            return Some(Partial::Count(rows.rows as u64, (0..self.cases.asked.slices.len()).map(count).collect()));
+            return Some(WavePartial::Count(rows.rows as u64, (0..self.cases.spec.slices.len()).map(count).collect()));
         }
-        let mut kept = local.wave.iter();
-        let of = |step @ (case, message): &(Case, A::Message)| {
-            let passing = self.is_passing(case).then(|| self.made(step, &rows, &mut Common::default()));
-            let made = passing.as_ref().or_else(|| kept.next())?;
-            Some((self.each[case.model()].partial(message, &[], &made.rows, &made.local), made.totals.clone()))
+        let mut cached = local.wave.iter();
+        let case_partial = |step @ (case, message): &(AssessmentCase, A::StepInput)| {
+            let streamed = self.is_streamed(case).then(|| self.prepare_case(step, &rows, &mut SharedCaseCache::default()));
+            let shard_case = streamed.as_ref().or_else(|| cached.next())?;
+            Some((
+                self.evaluators[case.model()].partial(message, &[], &shard_case.rows, &shard_case.local),
+                shard_case.totals.clone(),
+            ))
         };
-        Some(wave.iter().map(of).collect::<Option<_>>().map_or(Partial::Unfit, Partial::Wave))
+        Some(wave.iter().map(case_partial).collect::<Option<_>>().map_or(WavePartial::Unfit, WavePartial::Wave))
     }
 
-    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
-            None => Ok(Progress::Done),
-            Some(Partial::Unfit) => {
+            None => Ok(AlgorithmProgress::Done),
+            Some(WavePartial::Unfit) => {
                 Err(LearnError::Data("cannot evaluate the rows: their columns do not match the model".into()))
             }
-            Some(Partial::Count(rows, slicings)) => {
+            Some(WavePartial::Count(rows, slicings)) => {
                 self.plan_cases(state, rows, slicings)?;
                 self.next_wave(state)
             }
-            Some(Partial::Wave(totals)) => self.update_wave(state, totals, |measurement, running, (total, terms)| {
+            Some(WavePartial::Wave(totals)) => self.update_wave(state, totals, |measurement, running, (total, terms)| {
                 running.terms.get_or_insert_with(|| terms.into_iter().flatten().collect());
                 measurement.update(&mut running.state, total)
             }),
         }
     }
 
-    fn finish(&self, mut state: Self::State) -> Result<Assessed, LearnError> {
+    fn finish(&self, mut state: Self::State) -> Result<AssessmentResult, LearnError> {
         state.found.slices.iter_mut().for_each(|slices| slices.sort_by(|a, b| a.0.cmp(&b.0)));
         Ok(state.found)
     }

@@ -5,55 +5,58 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::distinct::{Distinct, Valued, of_numbers};
-use super::summary::{Summary, frequent, runs_of, total};
-use super::{ColumnProfile, NumberProfile, Runs, Value};
-use crate::algorithm::Merge;
-use crate::drift::Spread;
-use crate::kernels::Number;
-use crate::kernels::level::{Kernel, Level, Vector};
-use crate::shard::Column;
-use crate::statistics::moments::{ColumnMoments, Moments};
-use crate::statistics::order::value;
+use super::distinct::{DistinctKey, DistinctValues, distinct_numbers};
+use super::summary::{NumberCounts, count_finite_numbers, most_frequent_values, total_count};
+use super::{ColumnProfile, NumberProfile, ProfileValue, SortedRuns};
+use crate::algorithm::MergeablePartial;
+use crate::drift::ColumnDistribution;
+use crate::kernels::ColumnFloat;
+use crate::kernels::simd::{SimdKernel, SimdLevel, SimdVector};
+use crate::shard::EncodedColumn;
+use crate::statistics::moments::{ColumnMoments, NumericMoments};
+use crate::statistics::sort_key::from_sort_key;
 use crate::statistics::vocabulary::VocabularyValue;
-use crate::statistics::{merge_runs, runs_of_sorted};
+use crate::statistics::{merge_runs, runs_from_sorted};
 
 /// The maximum length in bytes of a string that is stored in full.
-const LONGEST: usize = 64;
+const MAX_STRING_BYTES: usize = 64;
 /// The number of leading bytes that are retained of a longer string.
-const BEGINNING: usize = 44;
+const ABBREVIATED_PREFIX_BYTES: usize = 44;
 
 /// The partial profile of one column.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Part {
+pub(super) enum ColumnProfilePartial {
     /// A numeric column. Its missing and infinite counts come from its moments.
-    Numbers { zeros: u64, values: Values<u64> },
+    Numbers { zeros: u64, values: ColumnValues<u64> },
     /// A string column.
-    Texts { rows: u64, nulls: u64, values: Values<Vec<u8>> },
+    Texts { rows: u64, nulls: u64, values: ColumnValues<Vec<u8>> },
 }
 
 /// The distinct values of all rows, and the value counts of the sampled rows.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Values<V> {
-    distinct: Distinct<V>,
-    drawn: Runs<V, u64>,
+pub(super) struct ColumnValues<V> {
+    distinct: DistinctValues<V>,
+    drawn: SortedRuns<V, u64>,
 }
 
-impl<V: Valued> Merge for Values<V> {
+impl<V: DistinctKey> MergeablePartial for ColumnValues<V> {
     fn merge(&mut self, right: Self) {
         self.distinct.merge(right.distinct);
         merge_runs(&mut self.drawn, right.drawn);
     }
 }
 
-impl Merge for Part {
+impl MergeablePartial for ColumnProfilePartial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (Part::Numbers { zeros, values }, Part::Numbers { zeros: more, values: right }) => {
+            (ColumnProfilePartial::Numbers { zeros, values }, ColumnProfilePartial::Numbers { zeros: more, values: right }) => {
                 *zeros += more;
                 values.merge(right);
             }
-            (Part::Texts { rows, nulls, values }, Part::Texts { rows: more, nulls: missing, values: right }) => {
+            (
+                ColumnProfilePartial::Texts { rows, nulls, values },
+                ColumnProfilePartial::Texts { rows: more, nulls: missing, values: right },
+            ) => {
                 *rows += more;
                 *nulls += missing;
                 values.merge(right);
@@ -65,49 +68,53 @@ impl Merge for Part {
 }
 
 /// A SIMD kernel that counts zeros.
-struct Zeros<'a, T>(&'a [T]);
+struct CountZerosKernel<'a, T>(&'a [T]);
 
-impl<T: Number> Kernel for Zeros<'_, T> {
+impl<T: ColumnFloat> SimdKernel for CountZerosKernel<'_, T> {
     type Output = u64;
 
     #[inline(always)]
-    fn run<V: Vector>(self) -> u64 {
-        crate::kernels::survey::count(self.0, |value| value == 0.0)
+    fn run<V: SimdVector>(self) -> u64 {
+        crate::kernels::statistics::count_where(self.0, |value| value == 0.0)
     }
 }
 
-impl Part {
+impl ColumnProfilePartial {
     /// Summarizes the given rows of a column, of which `sampled` lists the sampled ones. Returns `None` if the column
     /// is neither numeric nor a string column.
-    pub(super) fn of(column: &Column, rows: Range<usize>, drawn: &[usize]) -> Option<Self> {
+    pub(super) fn from_column(column: &EncodedColumn, rows: Range<usize>, sampled: &[usize]) -> Option<Self> {
         match column {
-            Column::F32(values) => Some(Self::numbers(values, rows, drawn)),
-            Column::F64(values) => Some(Self::numbers(values, rows, drawn)),
-            Column::Bytes { codes, values } => Some(Self::texts(codes, values, rows, drawn)),
-            Column::Code(_) | Column::Sparse { .. } | Column::Packed { .. } => None,
+            EncodedColumn::F32(values) => Some(Self::from_numbers(values, rows, sampled)),
+            EncodedColumn::F64(values) => Some(Self::from_numbers(values, rows, sampled)),
+            EncodedColumn::Bytes { codes, values } => Some(Self::from_strings(codes, values, rows, sampled)),
+            EncodedColumn::Code(_) | EncodedColumn::Sparse { .. } | EncodedColumn::Packed { .. } => None,
         }
     }
 
-    fn numbers<T: Number>(values: &[T], rows: Range<usize>, drawn: &[usize]) -> Self {
-        let picked = drawn.iter().map(|row| values[*row].number());
+    fn from_numbers<T: ColumnFloat>(values: &[T], rows: Range<usize>, sampled: &[usize]) -> Self {
+        let picked = sampled.iter().map(|row| values[*row].as_f64());
         let all = &values[rows];
-        let zeros = Level::detect().run(Zeros(all));
-        Part::Numbers { zeros, values: Values { distinct: of_numbers(all), drawn: runs_of(picked) } }
+        let zeros = SimdLevel::detect().run(CountZerosKernel(all));
+        ColumnProfilePartial::Numbers {
+            zeros,
+            values: ColumnValues { distinct: distinct_numbers(all), drawn: count_finite_numbers(picked) },
+        }
     }
 
-    fn texts(codes: &[u32], texts: &[Box<[u8]>], rows: Range<usize>, drawn: &[usize]) -> Self {
-        let all = counted(codes[rows.clone()].iter(), texts);
+    fn from_strings(codes: &[u32], texts: &[Box<[u8]>], rows: Range<usize>, sampled: &[usize]) -> Self {
+        let all = count_strings(codes[rows.clone()].iter(), texts);
         let nulls = rows.len() as u64 - all.iter().map(|(_, count)| count).sum::<u64>();
         // With many distinct strings, build the sketch from their hashes without copying or sorting them.
-        let bits = all.iter().map(|&(text, _)| if is_long(text) { shortened(text).bits() } else { xxh3_64(text) });
-        let distinct = Distinct::of_many(bits).unwrap_or_else(|| Distinct::of_runs(sorted(&all)));
-        let drawn = sorted(&counted(drawn.iter().map(|row| &codes[*row]), texts));
-        Part::Texts { rows: rows.len() as u64, nulls, values: Values { distinct, drawn } }
+        let bits =
+            all.iter().map(|&(text, _)| if needs_abbreviation(text) { abbreviate(text).hash_bits() } else { xxh3_64(text) });
+        let distinct = DistinctValues::sketch_if_many(bits).unwrap_or_else(|| DistinctValues::from_runs(to_sorted_runs(&all)));
+        let sampled = to_sorted_runs(&count_strings(sampled.iter().map(|row| &codes[*row]), texts));
+        ColumnProfilePartial::Texts { rows: rows.len() as u64, nulls, values: ColumnValues { distinct, drawn: sampled } }
     }
 }
 
 /// Returns each string that occurs, with its count. Nulls are skipped.
-fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
+fn count_strings<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
     let mut counts = vec![0_u64; texts.len()];
     for code in codes {
         if let Some(count) = counts.get_mut(*code as usize) {
@@ -118,41 +125,50 @@ fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> 
 }
 
 /// Abbreviates and sorts counted strings, which is the form in which they are stored.
-fn sorted(counted: &[(&[u8], u64)]) -> Runs<Vec<u8>, u64> {
-    let mut seen: Vec<(Vec<u8>, u64)> = counted.iter().map(|&(text, count)| (shortened(text), count)).collect();
+fn to_sorted_runs(counted: &[(&[u8], u64)]) -> SortedRuns<Vec<u8>, u64> {
+    let mut seen: Vec<(Vec<u8>, u64)> = counted.iter().map(|&(text, count)| (abbreviate(text), count)).collect();
     seen.sort_unstable();
-    runs_of_sorted(seen)
+    runs_from_sorted(seen)
 }
 
 /// Returns true if [`abbreviate`] would change the string.
-pub fn is_long(text: &[u8]) -> bool {
-    text.len() > LONGEST
+pub fn needs_abbreviation(text: &[u8]) -> bool {
+    text.len() > MAX_STRING_BYTES
 }
 
 /// Returns a string as it is stored in a profile. A long string becomes its prefix, an ellipsis, and a hash that
 /// distinguishes it from other strings with that prefix.
-pub fn shortened(text: &[u8]) -> Vec<u8> {
-    if !is_long(text) {
+pub fn abbreviate(text: &[u8]) -> Vec<u8> {
+    if !needs_abbreviation(text) {
         return text.to_vec();
     }
     // Cut at a UTF-8 character boundary.
-    let end = (0..=BEGINNING).rev().find(|end| text[*end] & 0xc0 != 0x80).unwrap_or(BEGINNING);
+    let end = (0..=ABBREVIATED_PREFIX_BYTES).rev().find(|end| text[*end] & 0xc0 != 0x80).unwrap_or(ABBREVIATED_PREFIX_BYTES);
     [&text[..end], "…".as_bytes(), format!("{:016x}", xxh3_64(text)).as_bytes()].concat()
 }
 
 /// Builds the final profile of a column from its merged partial, with at most `max_top` frequent values and a histogram
 /// with `edges` edges.
-pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most: usize, edges: Option<u64>) -> ColumnProfile {
+pub(super) fn build_column_profile(
+    name: &str,
+    part: ColumnProfilePartial,
+    moments: Option<&NumericMoments>,
+    max_top: usize,
+    edges: Option<u64>,
+) -> ColumnProfile {
     match part {
-        Part::Texts { rows, nulls, values } => {
-            let known = Known::of(values, rows - nulls);
-            let spread = edges.map(|edges| Spread::of_texts(&known.runs, edges));
-            ColumnProfile { spread, ..known.profile(name, [rows, nulls], most, |text| Value::Text(VocabularyValue(text)), None) }
+        ColumnProfilePartial::Texts { rows, nulls, values } => {
+            let counts = ValueCounts::select(values, rows - nulls);
+            let spread = edges.map(|edges| ColumnDistribution::from_strings(&counts.runs, edges));
+            ColumnProfile {
+                spread,
+                ..counts.profile(name, [rows, nulls], max_top, |text| ProfileValue::Text(VocabularyValue(text)), None)
+            }
         }
-        Part::Numbers { zeros, values } => {
-            let all = ColumnMoments::new(name, moments.unwrap_or(&Moments::of(&[])));
-            let known = Known::of(values, all.rows - all.missing - all.infinite);
-            let summary = Summary::new(&known.runs);
+        ColumnProfilePartial::Numbers { zeros, values } => {
+            let all = ColumnMoments::new(name, moments.unwrap_or(&NumericMoments::from_values(&[])));
+            let counts = ValueCounts::select(values, all.rows - all.missing - all.infinite);
+            let summary = NumberCounts::new(&counts.runs);
             let numbers = NumberProfile {
                 zeros,
                 min: all.min,
@@ -161,29 +177,35 @@ pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most:
                 variance: all.variance,
                 ..summary.profile(all.infinite)
             };
-            let column = known.profile(name, [all.rows, all.missing], most, |key| Value::Number(value(key)), Some(numbers));
-            ColumnProfile { spread: summary.spread(edges), ..column }
+            let column = counts.profile(
+                name,
+                [all.rows, all.missing],
+                max_top,
+                |key| ProfileValue::Number(from_sort_key(key)),
+                Some(numbers),
+            );
+            ColumnProfile { spread: summary.histogram(edges), ..column }
         }
     }
 }
 
 /// The value counts that a profile is computed from: those of all rows or those of the sample.
-struct Known<V> {
-    runs: Runs<V, u64>,
+struct ValueCounts<V> {
+    runs: SortedRuns<V, u64>,
     distinct: u64,
     exact: bool,
 }
 
-impl<V: Valued> Known<V> {
+impl<V: DistinctKey> ValueCounts<V> {
     /// Uses the counts of all rows if there are few distinct values, and otherwise those of the sample. A sample that
     /// contains all `rows` is exact too.
-    fn of(values: Values<V>, rows: u64) -> Self {
+    fn select(values: ColumnValues<V>, rows: u64) -> Self {
         match values.distinct {
-            Distinct::Few(runs) => Self { distinct: runs.len() as u64, runs, exact: true },
-            Distinct::Many(_) if total(&values.drawn) == rows => {
+            DistinctValues::Few(runs) => Self { distinct: runs.len() as u64, runs, exact: true },
+            DistinctValues::Many(_) if total_count(&values.drawn) == rows => {
                 Self { distinct: values.drawn.len() as u64, runs: values.drawn, exact: true }
             }
-            Distinct::Many(sketch) => Self { distinct: sketch.estimate(), runs: values.drawn, exact: false },
+            DistinctValues::Many(sketch) => Self { distinct: sketch.estimate(), runs: values.drawn, exact: false },
         }
     }
 
@@ -191,12 +213,12 @@ impl<V: Valued> Known<V> {
         self,
         name: &str,
         [rows, missing]: [u64; 2],
-        most: usize,
-        value: impl Fn(V) -> Value,
+        max_top: usize,
+        value: impl Fn(V) -> ProfileValue,
         numbers: Option<NumberProfile>,
     ) -> ColumnProfile {
-        let (distinct, exact, sampled) = (self.distinct, self.exact, total(&self.runs));
-        let top = frequent(self.runs, most, value);
+        let (distinct, exact, sampled) = (self.distinct, self.exact, total_count(&self.runs));
+        let top = most_frequent_values(self.runs, max_top, value);
         let (name, data_type) = (name.to_owned(), String::new());
         ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers, spread: None }
     }
@@ -207,22 +229,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_texts_are_cut_between_letters_and_stay_apart() {
+    fn long_strings_are_cut_at_char_boundaries_and_stay_distinct() {
         let long = |end: &str| format!("{}{end}", "ü".repeat(40));
-        let short = |text: &str| String::from_utf8(shortened(text.as_bytes())).expect("valid UTF-8");
+        let short = |text: &str| String::from_utf8(abbreviate(text.as_bytes())).expect("valid UTF-8");
         assert_eq!(short("Zürich"), "Zürich");
         let (a, b) = (short(&long("a")), short(&long("b")));
-        assert!(a.starts_with(&"ü".repeat(22)) && a.len() <= LONGEST && a != b, "{a} {b}");
+        assert!(a.starts_with(&"ü".repeat(22)) && a.len() <= MAX_STRING_BYTES && a != b, "{a} {b}");
     }
 
     #[test]
-    fn texts_that_are_not_sorted_give_the_same_sketch() {
+    fn unsorted_fast_path_gives_the_same_sketch() {
         let codes: Vec<u32> = (0..1_000).collect();
         for different in [3_usize, 256, 257, 1_000] {
             let text = |i: usize| format!("{}{i}", "x".repeat(i % 90)).into_bytes().into_boxed_slice();
             let texts: Vec<Box<[u8]>> = (0..1_000_usize).map(|i| text(i % different)).collect();
-            let Part::Texts { values, .. } = Part::texts(&codes, &texts, 0..1_000, &[]) else { panic!("expected a string column") };
-            assert_eq!(values.distinct, Distinct::of_runs(sorted(&counted(codes.iter(), &texts))));
+            let ColumnProfilePartial::Texts { values, .. } = ColumnProfilePartial::from_strings(&codes, &texts, 0..1_000, &[])
+            else {
+                panic!("expected a string column")
+            };
+            assert_eq!(values.distinct, DistinctValues::from_runs(to_sorted_runs(&count_strings(codes.iter(), &texts))));
         }
     }
 }

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ColumnProfile, Partial, Profile, SAMPLE, State};
-use crate::algorithm::{LearnError, Merge as _, Progress};
+use super::{ColumnProfile, DataProfiler, PROFILE_SAMPLE_ROWS, Partial, State};
+use crate::algorithm::{AlgorithmProgress, LearnError, MergeablePartial as _};
 use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, slice_evenly};
-use crate::shard::Segment;
-use crate::statistics::moments::Moments;
+use crate::shard::DataSplit;
+use crate::statistics::moments::NumericMoments;
 use crate::statistics::{PerColumn, PerSegment};
 
 /// The approximate encoded size of one sampled value.
@@ -22,19 +22,19 @@ const SKETCH_BYTES: u64 = 2 << 10;
 pub(super) struct ColumnsRequest {
     columns: Range<usize>,
     /// Their moments over the training rows. `None` in the first step, whose partials contain the moments.
-    moments: Option<PerColumn<Moments>>,
+    moments: Option<PerColumn<NumericMoments>>,
 }
 
 /// The result of one owner.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ColumnsResult {
     /// In the first step, the moments of the columns that this owner merged.
-    moments: PerSegment<PerColumn<Moments>>,
+    moments: PerSegment<PerColumn<NumericMoments>>,
     /// A list of [`ColumnProfile`] as JSON, since its optional fields need a self-describing format.
     profiles: String,
 }
 
-impl ReduceScatter for Profile {
+impl ReduceScatter for DataProfiler {
     /// The columns of each partition.
     type Routing = Vec<Range<usize>>;
     type Request = ColumnsRequest;
@@ -42,8 +42,8 @@ impl ReduceScatter for Profile {
     type Reduced = ColumnsResult;
 
     fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<Self::Routing, ColumnsRequest>> {
-        let group = self.group(state.next);
-        let column_bytes = self.draw.rows.min(SAMPLE) * VALUE_BYTES + u64::from(offer.workers) * SKETCH_BYTES;
+        let group = self.column_group(state.next);
+        let column_bytes = self.sampler.rows.min(PROFILE_SAMPLE_ROWS) * VALUE_BYTES + u64::from(offer.workers) * SKETCH_BYTES;
         if group.is_empty() || !offer.is_worthwhile(group.len() as u64 * column_bytes) {
             return None;
         }
@@ -63,7 +63,7 @@ impl ReduceScatter for Profile {
         let owners: Vec<usize> = (0..self.names.len()).map(find_owner).collect();
         let mut parts = partial.columns.into_iter();
         let cut = |(partition, columns): (usize, &Range<usize>)| {
-            let keep_own = |all: &PerColumn<Moments>| -> PerColumn<Moments> {
+            let keep_own = |all: &PerColumn<NumericMoments>| -> PerColumn<NumericMoments> {
                 all.iter().zip(&owners).map(|(moments, owner)| moments.filter(|_| *owner == partition)).collect()
             };
             let moments = partial.moments.as_ref().map(|segments| segments.each_ref().map(|all| all.as_ref().map(keep_own)));
@@ -82,12 +82,12 @@ impl ReduceScatter for Profile {
         let (moments, parts) = total.map(|total| (total.moments.unwrap_or_default(), total.columns)).unwrap_or_default();
         let training = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
         let profiles = self.describe_columns(request.columns, parts, &training.unwrap_or_default());
-        let profiles =
-            serde_json::to_string(&profiles).map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))?;
+        let profiles = serde_json::to_string(&profiles)
+            .map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))?;
         Ok(ColumnsResult { moments, profiles })
     }
 
-    fn gather(&self, state: &mut State, results: Vec<Option<ColumnsResult>>) -> Result<Progress, LearnError> {
+    fn gather(&self, state: &mut State, results: Vec<Option<ColumnsResult>>) -> Result<AlgorithmProgress, LearnError> {
         for ColumnsResult { moments, profiles } in results.into_iter().flatten() {
             state.moments.merge(moments);
             let profiles = serde_json::from_str::<Vec<ColumnProfile>>(&profiles);
@@ -99,8 +99,8 @@ impl ReduceScatter for Profile {
 
 /// Returns the moments of some columns over the training rows.
 pub(super) fn select_training_moments(
-    moments: &PerSegment<PerColumn<Moments>>,
+    moments: &PerSegment<PerColumn<NumericMoments>>,
     columns: &Range<usize>,
-) -> Option<PerColumn<Moments>> {
-    Some(moments[Segment::Train as usize].as_ref()?.get(columns.clone())?.to_vec())
+) -> Option<PerColumn<NumericMoments>> {
+    Some(moments[DataSplit::Train as usize].as_ref()?.get(columns.clone())?.to_vec())
 }

@@ -7,41 +7,41 @@
 
 mod column;
 mod distinct;
-mod draw;
 mod exchange;
+mod sampling;
 mod summary;
 
 use serde::{Deserialize, Serialize};
 
-pub use column::{is_long, shortened};
-pub use draw::{Draw, SAMPLE};
+pub use column::{abbreviate, needs_abbreviation};
+pub use sampling::{PROFILE_SAMPLE_ROWS, ProfileSampler};
 
-use column::{Part, described};
-pub(crate) use summary::{of_runs, runs_of};
+use column::{ColumnProfilePartial, build_column_profile};
+pub(crate) use summary::{count_finite_numbers, profile_from_counts};
 
-use super::moments::{Moments, MomentsOutput, MomentsPass};
+use super::moments::{MomentsOutput, MomentsPass, NumericMoments};
 use super::vocabulary::VocabularyValue;
-use super::{PerColumn, PerSegment, Runs, SinglePass, names, params};
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::drift::Spread;
-use crate::kernels::Level;
+use super::{PerColumn, PerSegment, SinglePass, SortedRuns, column_names, parse_params};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::drift::ColumnDistribution;
+use crate::kernels::SimdLevel;
 use crate::program::reduce_scatter::ErasedReduceScatter;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{EncodedShard, Segment};
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedShard};
 
 /// A column with at most this many distinct values is profiled exactly, regardless of its number of rows.
-pub const FEW: usize = 256;
+pub const MAX_EXACT_DISTINCT: usize = 256;
 /// The probabilities of [`NumberProfile::quantiles`]: steps of 5%, plus the 1% and 99% tails.
 pub const PROBABILITIES: [f64; 21] =
     [0.01, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.75, 0.8, 0.85, 0.9, 0.95, 0.99];
 /// The number of columns processed in one step.
-const COLUMNS: usize = 64;
+const COLUMNS_PER_STEP: usize = 64;
 /// The maximum number of frequent values listed per column.
-const TOP: usize = 50;
+const MAX_TOP_VALUES: usize = 50;
 /// The number of frequent values to list over all columns, which lowers the limit per column for wide tables.
-const TOP_OF_ALL: usize = 100_000;
+const TOP_VALUES_BUDGET: usize = 100_000;
 /// The limit per column never falls below this value.
-const LEAST_TOP: usize = 5;
+const MIN_TOP_VALUES: usize = 5;
 
 /// The result of `profile`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -78,21 +78,21 @@ pub struct ColumnProfile {
     /// The most frequent values in descending order of frequency, with ties in ascending order of value. The frequency
     /// of a value is its row count divided by `sampled`. If not all values fit in the list, those that occur once are
     /// omitted.
-    pub top: Vec<Frequent>,
+    pub top: Vec<FrequentValue>,
     /// Additional statistics of numeric columns. Booleans count as 0 and 1, dates as days, and timestamps as
     /// nanoseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numbers: Option<NumberProfile>,
     /// The histogram of the `sampled` values, for drift detection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spread: Option<Spread>,
+    pub spread: Option<ColumnDistribution>,
 }
 
 /// A value and its number of occurrences in the `sampled` rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Frequent {
+pub struct FrequentValue {
     /// The value.
-    pub value: Value,
+    pub value: ProfileValue,
     /// The number of rows with this value.
     pub rows: u64,
 }
@@ -100,7 +100,7 @@ pub struct Frequent {
 /// A column value in a profile.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Value {
+pub enum ProfileValue {
     /// A number.
     Number(f64),
     /// A string. One longer than 64 bytes is stored as its prefix, `…` and a 16-digit hash.
@@ -132,14 +132,14 @@ pub struct NumberProfile {
 }
 
 /// Returns how many frequent values are listed per column in a table with `columns` columns.
-fn most_listed(columns: usize) -> usize {
-    (TOP_OF_ALL / columns.max(1)).clamp(LEAST_TOP, TOP)
+fn top_values_per_column(columns: usize) -> usize {
+    (TOP_VALUES_BUDGET / columns.max(1)).clamp(MIN_TOP_VALUES, MAX_TOP_VALUES)
 }
 
 /// The results so far, and the first column of the next step.
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
-    moments: PerSegment<PerColumn<Moments>>,
+    moments: PerSegment<PerColumn<NumericMoments>>,
     columns: Vec<ColumnProfile>,
     next: u32,
 }
@@ -147,11 +147,11 @@ struct State {
 /// The moments of all columns (first step only), and the partials of this step's columns over the training rows.
 #[derive(Serialize, Deserialize)]
 struct Partial {
-    moments: Option<PerSegment<PerColumn<Moments>>>,
-    columns: PerColumn<Part>,
+    moments: Option<PerSegment<PerColumn<NumericMoments>>>,
+    columns: PerColumn<ColumnProfilePartial>,
 }
 
-impl Merge for Partial {
+impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         self.moments.merge(right.moments);
         match self.columns.is_empty() {
@@ -164,48 +164,48 @@ impl Merge for Partial {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    draw: Draw,
+    draw: ProfileSampler,
 }
 
-struct Profile {
+struct DataProfiler {
     names: Vec<String>,
     moments: MomentsPass,
-    draw: Draw,
+    sampler: ProfileSampler,
 }
 
-impl Profile {
+impl DataProfiler {
     /// Returns the columns of the step that starts at column `first`.
-    fn group(&self, first: u32) -> std::ops::Range<usize> {
-        first as usize..self.names.len().min(first as usize + COLUMNS)
+    fn column_group(&self, first: u32) -> std::ops::Range<usize> {
+        first as usize..self.names.len().min(first as usize + COLUMNS_PER_STEP)
     }
 
     /// Builds the profiles of a range of columns from their merged partials and their moments over the training rows.
     fn describe_columns(
         &self,
         columns: std::ops::Range<usize>,
-        parts: PerColumn<Part>,
-        moments: &[Option<Moments>],
+        parts: PerColumn<ColumnProfilePartial>,
+        moments: &[Option<NumericMoments>],
     ) -> Vec<ColumnProfile> {
-        let (most, edges) = (most_listed(self.names.len()), self.draw.edges_of(self.names.len()));
-        let describe = |(at, (name, part)): (usize, (&String, Option<Part>))| {
-            Some(described(name, part?, moments.get(at).and_then(Option::as_ref), most, edges))
+        let (max_top, edges) = (top_values_per_column(self.names.len()), self.sampler.edges_per_column(self.names.len()));
+        let describe = |(at, (name, part)): (usize, (&String, Option<ColumnProfilePartial>))| {
+            Some(build_column_profile(name, part?, moments.get(at).and_then(Option::as_ref), max_top, edges))
         };
         self.names[columns].iter().zip(parts).enumerate().filter_map(describe).collect()
     }
 
     /// Moves on to the next group of columns.
-    fn finish_group(&self, state: &mut State) -> Progress {
-        let end = self.group(state.next).end;
+    fn finish_group(&self, state: &mut State) -> AlgorithmProgress {
+        let end = self.column_group(state.next).end;
         state.next = end as u32;
-        if end < self.names.len() { Progress::Continue } else { Progress::Done }
+        if end < self.names.len() { AlgorithmProgress::Continue } else { AlgorithmProgress::Done }
     }
 }
 
-impl Algorithm for Profile {
+impl DistributedAlgorithm for DataProfiler {
     type State = State;
-    type Message = u32;
-    type Chapter = ();
-    type Local = ();
+    type StepInput = u32;
+    type BroadcastVariable = ();
+    type ShardState = ();
     type Partial = Partial;
     type Output = ProfileOutput;
 
@@ -213,26 +213,29 @@ impl Algorithm for Profile {
         Ok(State { moments: PerSegment::default(), columns: Vec::new(), next: 0 })
     }
 
-    fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
         Some(self)
     }
 
-    fn message(&self, state: &State) -> u32 {
+    fn step_input(&self, state: &State) -> u32 {
         state.next
     }
 
     fn partial(&self, first: &u32, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
         let moments = if *first == 0 { self.moments.leaf(shard) } else { None };
-        let (rows, drawn) = (shard.range(Segment::Train), self.draw.rows(shard));
+        let (rows, sampled) = (shard.range(DataSplit::Train), self.sampler.sample_rows(shard));
         let columns = match rows.is_empty() {
             true => Vec::new(),
-            false => shard.columns[self.group(*first)].iter().map(|c| Part::of(c, rows.clone(), &drawn)).collect(),
+            false => shard.columns[self.column_group(*first)]
+                .iter()
+                .map(|c| ColumnProfilePartial::from_column(c, rows.clone(), &sampled))
+                .collect(),
         };
         (moments.is_some() || !columns.is_empty()).then_some(Partial { moments, columns })
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
-        let group = self.group(state.next);
+    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
+        let group = self.column_group(state.next);
         if let Some(Partial { moments, columns }) = total {
             state.moments.merge(moments.unwrap_or_default());
             let training = exchange::select_training_moments(&state.moments, &group).unwrap_or_default();
@@ -248,7 +251,11 @@ impl Algorithm for Profile {
 
 /// Validates the parameters and builds the `profile` program. `draw` holds the `seed` and the number of `rows` in the
 /// dataset.
-pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
-    let Params { draw } = params(spec)?;
-    Ok(Box::new(Erased(Profile { names: names(spec), moments: MomentsPass::new(spec, level), draw })))
+pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let Params { draw } = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(DataProfiler {
+        names: column_names(spec),
+        moments: MomentsPass::new(spec, level),
+        sampler: draw,
+    })))
 }

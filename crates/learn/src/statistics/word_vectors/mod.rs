@@ -4,46 +4,46 @@
 //! The first step counts the words. In each later step, every shard trains on a subset of its documents, and the
 //! updates of all shards are combined. See `docs/decisions/0017-word-vectors.md`.
 
-mod counted;
-mod noise;
+mod negative_sampling;
 mod skip_gram;
 mod vectors;
+mod word_counts;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use vectors::Vectors;
+pub use vectors::WordEmbeddings;
 
-use self::counted::{Counted, MOST_COUNTED};
-use self::noise::Noise;
-use self::skip_gram::{Moved, SkipGram};
-use super::params;
-use crate::algorithm::{Algorithm, LearnError, Merge, Progress};
-use crate::philox::Stream;
-use crate::program::{Erased, Program, ProgramSpec};
-use crate::shard::{Column, EncodedShard, Segment};
-use crate::text::{Analysis, Analyzer};
+use self::negative_sampling::NegativeSampler;
+use self::skip_gram::{SkipGram, VectorUpdate};
+use self::word_counts::{CorpusWordCounts, MAX_COUNTED_WORDS};
+use super::parse_params;
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::philox::RandomStream;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
+use crate::text::{AnalyzerConfig, TextAnalyzer};
 
 /// The name of this program in the program registry.
 pub const NAME: &str = "word_vectors";
 /// The maximum total number of vector components. Each step input contains twice as many, because it includes the
 /// context vectors.
-pub const MOST_NUMBERS: usize = 4_000_000;
+pub const MAX_VECTOR_COMPONENTS: usize = 4_000_000;
 /// The maximum vocabulary size, regardless of the vector size.
-pub const MOST_WORDS: usize = 500_000;
+pub const MAX_VOCABULARY_WORDS: usize = 500_000;
 /// The number of steps per epoch.
-const STEPS: usize = 32;
+const STEPS_PER_EPOCH: usize = 32;
 
 /// The hyperparameters of word2vec training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Asked {
+pub struct Word2VecParams {
     /// The name of the text column, which must be the first column of the shards.
     pub column: String,
     /// The tokenization settings.
-    pub analysis: Analysis,
+    pub analysis: AnalyzerConfig,
     /// The number of dimensions of a vector.
     pub size: usize,
     /// The maximum number of context words on each side of a word.
@@ -68,7 +68,7 @@ pub struct Asked {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WordVectorsOutput {
     /// The trained vectors. Empty if no word is frequent enough.
-    pub vectors: Vectors,
+    pub vectors: WordEmbeddings,
     /// The number of words that were frequent enough but exceeded the vocabulary size.
     pub left_out: usize,
 }
@@ -82,19 +82,19 @@ struct State {
     left_out: usize,
     /// For each word, the probability that subsampling retains an occurrence.
     kept: Vec<f64>,
-    noise: Noise,
+    noise: NegativeSampler,
     /// The word vectors, followed by the context vectors.
     numbers: Vec<f32>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Partial {
-    counted: Option<Counted>,
+    counted: Option<CorpusWordCounts>,
     /// The updates by vector index.
-    moved: BTreeMap<usize, Moved>,
+    moved: BTreeMap<usize, VectorUpdate>,
 }
 
-impl Merge for Partial {
+impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         self.counted.merge(right.counted);
         for (at, moved) in right.moved {
@@ -104,46 +104,46 @@ impl Merge for Partial {
 }
 
 struct WordVectors {
-    asked: Asked,
-    analyzer: Analyzer,
+    params: Word2VecParams,
+    analyzer: TextAnalyzer,
 }
 
 impl WordVectors {
     /// Selects the vocabulary and initializes the vectors at random.
-    fn begin(&self, counted: Counted) -> Result<State, LearnError> {
-        let asked = &self.asked;
-        let Counted(Some(all)) = counted else {
+    fn initialize(&self, counted: CorpusWordCounts) -> Result<State, LearnError> {
+        let params = &self.params;
+        let CorpusWordCounts(Some(all)) = counted else {
             return Err(LearnError::Data(format!(
-                "column `{}` has more than {MOST_COUNTED} distinct words: use `pattern` to exclude numbers and codes",
-                asked.column
+                "column `{}` has more than {MAX_COUNTED_WORDS} distinct words: use `pattern` to exclude numbers and codes",
+                params.column
             )));
         };
-        let mut words: Vec<(String, u64)> = all.into_iter().filter(|(_, times)| *times >= asked.least_times).collect();
-        let left_out = words.len().saturating_sub(asked.most_words);
-        words.sort_by_key(|(_, times)| Reverse(*times));
-        words.truncate(asked.most_words);
+        let mut words: Vec<(String, u64)> = all.into_iter().filter(|(_, counts)| *counts >= params.least_times).collect();
+        let left_out = words.len().saturating_sub(params.most_words);
+        words.sort_by_key(|(_, counts)| Reverse(*counts));
+        words.truncate(params.most_words);
         words.sort_unstable();
-        let (words, times): (Vec<String>, Vec<u64>) = words.into_iter().unzip();
-        let plenty = asked.sample * times.iter().sum::<u64>() as f64;
-        let rarities = times.iter().map(|times| plenty / *times as f64);
+        let (words, counts): (Vec<String>, Vec<u64>) = words.into_iter().unzip();
+        let subsampling_threshold = params.sample * counts.iter().sum::<u64>() as f64;
+        let rarities = counts.iter().map(|counts| subsampling_threshold / *counts as f64);
         let kept = rarities.map(|rarity| if rarity > 0.0 { rarity.sqrt() + rarity } else { 1.0 }).collect();
-        let (stream, count) = (Stream::new(asked.seed, "first word vectors", 0, 0), words.len() * asked.size);
-        let drawn = |at: usize| ((2.0 * stream.uniform(at as u128) - 1.0) / asked.size as f64) as f32;
-        let mut numbers: Vec<f32> = (0..count).map(drawn).collect();
+        let (stream, count) = (RandomStream::new(params.seed, "first word vectors", 0, 0), words.len() * params.size);
+        let initial_value = |at: usize| ((2.0 * stream.uniform(at as u128) - 1.0) / params.size as f64) as f32;
+        let mut numbers: Vec<f32> = (0..count).map(initial_value).collect();
         numbers.resize(2 * count, 0.0);
-        Ok(State { step: 0, words, left_out, kept, noise: Noise::of(&times), numbers })
+        Ok(State { step: 0, words, left_out, kept, noise: NegativeSampler::from_counts(&counts), numbers })
     }
 
     fn steps(&self) -> usize {
-        self.asked.epochs as usize * STEPS
+        self.params.epochs as usize * STEPS_PER_EPOCH
     }
 }
 
-impl Algorithm for WordVectors {
+impl DistributedAlgorithm for WordVectors {
     type State = State;
-    type Message = State;
-    type Chapter = ();
-    type Local = ();
+    type StepInput = State;
+    type BroadcastVariable = ();
+    type ShardState = ();
     type Partial = Partial;
     type Output = WordVectorsOutput;
 
@@ -151,69 +151,79 @@ impl Algorithm for WordVectors {
         Ok(State::default())
     }
 
-    fn message(&self, state: &State) -> State {
+    fn step_input(&self, state: &State) -> State {
         state.clone()
     }
 
     fn partial(&self, state: &State, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
-        let Column::Bytes { codes, values } = shard.columns.first()? else { return None };
-        let codes = &codes[shard.range(Segment::Train)];
+        let EncodedColumn::Bytes { codes, values } = shard.columns.first()? else { return None };
+        let codes = &codes[shard.range(DataSplit::Train)];
         if state.words.is_empty() {
-            return Some(Partial { counted: Some(Counted::of(&self.analyzer, codes, values)), moved: BTreeMap::new() });
+            return Some(Partial {
+                counted: Some(CorpusWordCounts::from_documents(&self.analyzer, codes, values)),
+                moved: BTreeMap::new(),
+            });
         }
-        let rate = self.asked.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.steps() as f64);
-        let mut learner = SkipGram::new(&self.asked, state, shard.index, rate);
+        let rate = self.params.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.steps() as f64);
+        let mut learner = SkipGram::new(&self.params, state, shard.index, rate);
         // Each step takes a strided subset of the rows, so that it covers all parts of a sorted table.
-        let due = codes.iter().skip((state.step + shard.index as usize) % STEPS).step_by(STEPS);
+        let batch = codes.iter().skip((state.step + shard.index as usize) % STEPS_PER_EPOCH).step_by(STEPS_PER_EPOCH);
         let mut words: Vec<usize> = Vec::new();
-        for text in due.filter_map(|code| values.get(*code as usize)) {
+        for text in batch.filter_map(|code| values.get(*code as usize)) {
             words.clear();
-            self.analyzer.terms(&String::from_utf8_lossy(text), |word| words.extend(vectors::place(&state.words, word)));
-            learner.read(&words);
+            self.analyzer
+                .for_each_term(&String::from_utf8_lossy(text), |word| words.extend(vectors::find_word(&state.words, word)));
+            learner.train_document(&words);
         }
-        Some(Partial { counted: None, moved: learner.moved() })
+        Some(Partial { counted: None, moved: learner.into_updates() })
     }
 
-    fn sum_bytes(&self, state: &State) -> usize {
+    fn estimate_total_bytes(&self, state: &State) -> usize {
         size_of_val(state.numbers.as_slice())
     }
 
-    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
-        let Some(total) = total else { return Ok(Progress::Done) };
+    fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
+        let Some(total) = total else { return Ok(AlgorithmProgress::Done) };
         if let Some(counted) = total.counted {
-            *state = self.begin(counted)?;
-            return Ok(if state.words.is_empty() { Progress::Done } else { Progress::Continue });
+            *state = self.initialize(counted)?;
+            return Ok(if state.words.is_empty() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue });
         }
-        for (at, vector) in state.numbers.chunks_exact_mut(self.asked.size).enumerate() {
+        for (at, vector) in state.numbers.chunks_exact_mut(self.params.size).enumerate() {
             if let Some(moved) = total.moved.get(&at) {
                 moved.apply(vector);
             }
         }
         // The components of converging vectors have a magnitude of about 1.
         if !state.numbers.iter().all(|x| x.abs() < 1e4) {
-            let column = &self.asked.column;
+            let column = &self.params.column;
             return Err(LearnError::Data(format!("the word vectors of column `{column}` diverge: lower `learning_rate`")));
         }
         state.step += 1;
-        Ok(if state.step < self.steps() { Progress::Continue } else { Progress::Done })
+        Ok(if state.step < self.steps() { AlgorithmProgress::Continue } else { AlgorithmProgress::Done })
     }
 
     fn finish(&self, mut state: State) -> Result<WordVectorsOutput, LearnError> {
-        state.numbers.truncate(state.words.len() * self.asked.size);
-        let vectors = Vectors::new(state.words, state.numbers).map_err(LearnError::Data)?;
+        state.numbers.truncate(state.words.len() * self.params.size);
+        let vectors = WordEmbeddings::new(state.words, state.numbers).map_err(LearnError::Data)?;
         Ok(WordVectorsOutput { vectors, left_out: state.left_out })
     }
 }
 
 /// Validates the parameters (see [`Word2VecParams`]) and builds the `word_vectors` program over the training rows.
-pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
-    let asked: Asked = params(spec)?;
+pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let asked: Word2VecParams = parse_params(spec)?;
     if asked.size == 0 || [asked.window, asked.negative, asked.epochs].contains(&0) {
         return Err(LearnError::param(NAME, "size, window, negative and epochs must be at least 1"));
     }
-    if asked.most_words > MOST_WORDS.min(MOST_NUMBERS / asked.size) {
-        return Err(LearnError::param(NAME, format!("the vocabulary is too large: the limits are {MOST_WORDS} words and {MOST_NUMBERS} vector components in total")));
+    if asked.most_words > MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / asked.size) {
+        return Err(LearnError::param(
+            NAME,
+            format!(
+                "the vocabulary is too large: the limits are {MAX_VOCABULARY_WORDS} words and {MAX_VECTOR_COMPONENTS} vector \
+             components in total"
+            ),
+        ));
     }
-    let analyzer = Analyzer::new(&asked.analysis).map_err(|e| LearnError::param("analysis", e))?;
-    Ok(Box::new(Erased(WordVectors { asked, analyzer })))
+    let analyzer = TextAnalyzer::new(&asked.analysis).map_err(|e| LearnError::param("analysis", e))?;
+    Ok(Box::new(ErasedAlgorithm(WordVectors { params: asked, analyzer })))
 }

@@ -8,13 +8,13 @@ use crate::program::encode;
 /// A vocabulary with one vector per word. All vectors have the same size and finite components.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Written", try_from = "Written")]
-pub struct Vectors {
+pub struct WordEmbeddings {
     words: Vec<String>,
     numbers: Vec<f32>,
     digest: u128,
 }
 
-impl Vectors {
+impl WordEmbeddings {
     /// Creates the table from words in byte order and their concatenated vectors.
     pub(super) fn new(words: Vec<String>, numbers: Vec<f32>) -> Result<Self, String> {
         if !(words.is_sorted() && numbers.len().is_multiple_of(words.len()) && numbers.iter().all(|x| x.is_finite())) {
@@ -35,9 +35,9 @@ impl Vectors {
     }
 
     /// Returns the vector of a word, or `None` if it is not in the vocabulary.
-    pub fn of(&self, word: &str) -> Option<&[f32]> {
+    pub fn vector_of(&self, word: &str) -> Option<&[f32]> {
         let size = self.size();
-        place(&self.words, word).map(|at| &self.numbers[at * size..][..size])
+        find_word(&self.words, word).map(|at| &self.numbers[at * size..][..size])
     }
 
     /// Returns a hash of all words and vectors.
@@ -47,7 +47,7 @@ impl Vectors {
 }
 
 /// Returns the index of a word in a list that is sorted in byte order.
-pub(super) fn place(words: &[String], word: &str) -> Option<usize> {
+pub(super) fn find_word(words: &[String], word: &str) -> Option<usize> {
     words.binary_search_by(|known| known.as_str().cmp(word)).ok()
 }
 
@@ -61,8 +61,8 @@ struct Written {
     bits: String,
 }
 
-impl From<Vectors> for Written {
-    fn from(vectors: Vectors) -> Self {
+impl From<WordEmbeddings> for Written {
+    fn from(vectors: WordEmbeddings) -> Self {
         let bytes = vectors.numbers.iter().flat_map(|x| x.to_be_bytes());
         let bits =
             bytes.flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(u32::from(digit), 16)).collect();
@@ -70,7 +70,7 @@ impl From<Vectors> for Written {
     }
 }
 
-impl TryFrom<Written> for Vectors {
+impl TryFrom<Written> for WordEmbeddings {
     type Error = String;
 
     fn try_from(Written { words, bits }: Written) -> Result<Self, String> {
@@ -87,13 +87,13 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn vectors_are_written_by_their_bits() {
+    fn vectors_are_serialized_as_hex_bits() {
         let written = json!({"words": ["a", "b"], "bits": "3f800000c0200000"});
-        let vectors: Vectors = from_value(written.clone()).unwrap();
-        assert_eq!((vectors.of("b"), vectors.of("c")), (Some(&[-2.5_f32][..]), None));
+        let vectors: WordEmbeddings = from_value(written.clone()).unwrap();
+        assert_eq!((vectors.vector_of("b"), vectors.vector_of("c")), (Some(&[-2.5_f32][..]), None));
         assert_eq!(json!(vectors), written);
         for bits in ["3f800000", "3f800000c02", "3f8000007fc00000", "3f800000c020000x"] {
-            assert!(from_value::<Vectors>(json!({"words": ["a", "b"], "bits": bits})).is_err(), "{bits}");
+            assert!(from_value::<WordEmbeddings>(json!({"words": ["a", "b"], "bits": bits})).is_err(), "{bits}");
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 
 /// The L1 objective |f − y|. As in LightGBM, the Hessian is taken to be 1.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Absolute;
+pub struct AbsoluteObjective;
 
-impl Row for Absolute {
+impl PointwiseObjective for AbsoluteObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let d = score - target;
         let up = if d > 0.0 { 1.0 } else { 0.0 };
-        let slope = if d < 0.0 { -1.0 } else { up };
-        [slope, 1.0, slope * d]
+        let gradient = if d < 0.0 { -1.0 } else { up };
+        [gradient, 1.0, gradient * d]
     }
 }

@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 use crate::math;
 
 /// ln(1 + e^f) − y f for y in {0, 1}.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Binary;
+pub struct BinaryObjective;
 
-impl Row for Binary {
+impl PointwiseObjective for BinaryObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         // With s as the score of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s). Flipping the sign bit
         // avoids a branch.
         let sign = if target > 0.5 { math::SIGN } else { 0 };
         let l = math::logistic(f64::from_bits(score.to_bits() ^ sign));
-        [f64::from_bits(l.sigmoid.to_bits() ^ sign), l.slope, l.softplus]
+        [f64::from_bits(l.sigmoid.to_bits() ^ sign), l.derivative, l.softplus]
     }
 }

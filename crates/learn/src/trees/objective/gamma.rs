@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 use crate::math;
 
 /// f + y e^−f.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Gamma;
+pub struct GammaObjective;
 
-impl Row for Gamma {
+impl PointwiseObjective for GammaObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let ratio = target * math::exp(-score);
         [1.0 - ratio, ratio, score + ratio]
     }

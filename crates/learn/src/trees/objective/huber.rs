@@ -2,22 +2,22 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 
 /// (f − y)² / 2 if |f − y| <= delta, and delta · (|f − y| − delta / 2) otherwise. As in LightGBM, the Hessian is taken
 /// to be 1 everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Huber {
+pub struct HuberObjective {
     /// The residual beyond which the loss is linear.
     pub delta: f64,
 }
 
-impl Row for Huber {
+impl PointwiseObjective for HuberObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let d = score - target;
         let low = if d < -self.delta { -self.delta } else { d };
-        let cut = if low > self.delta { self.delta } else { low };
-        [cut, 1.0, cut * (d - 0.5 * cut)]
+        let clipped = if low > self.delta { self.delta } else { low };
+        [clipped, 1.0, clipped * (d - 0.5 * clipped)]
     }
 }

@@ -5,23 +5,23 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Pairs, QueryLoss};
-use crate::query::{Ranked, dcg, discount, gain};
+use super::{PairwiseParams, QueryLoss};
+use crate::query_group::{RankedQuery, dcg, discount, gain};
 
 /// Optimizes NDCG for graded relevance labels.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Lambdarank {
+pub struct LambdarankObjective {
     /// The pair selection and weighting parameters.
-    pub pairs: Pairs,
+    pub pairs: PairwiseParams,
 }
 
-impl QueryLoss for Lambdarank {
-    fn pairs(self) -> Pairs {
+impl QueryLoss for LambdarankObjective {
+    fn pairs(self) -> PairwiseParams {
         self.pairs
     }
 
     /// Computes the gain and discount of each rank, and returns 1 / the ideal DCG.
-    fn worth(self, labels: &[f64], [gains, discounts]: &mut [Vec<f64>; 2]) -> f64 {
+    fn rank_terms(self, labels: &[f64], [gains, discounts]: &mut [Vec<f64>; 2]) -> f64 {
         gains.clear();
         gains.extend(labels.iter().map(|label| gain(*label)));
         discounts.clear();
@@ -33,11 +33,11 @@ impl QueryLoss for Lambdarank {
     }
 
     #[inline(always)]
-    fn change(upper: [f64; 2], lower: [f64; 2]) -> f64 {
+    fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64 {
         (upper[0] - lower[0]).abs() * (upper[1] - lower[1]).abs()
     }
 
-    fn loss(self, ranked: &Ranked) -> f64 {
-        1.0 - ranked.ndcg(super::MEASURED_RANKS)
+    fn loss(self, ranked: &RankedQuery) -> f64 {
+        1.0 - ranked.ndcg(super::EVAL_AT)
     }
 }

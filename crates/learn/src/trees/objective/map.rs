@@ -5,18 +5,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Pairs, QueryLoss};
-use crate::query::Ranked;
+use super::{PairwiseParams, QueryLoss};
+use crate::query_group::RankedQuery;
 
 /// Optimizes mean average precision for binary relevance labels.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct MeanPrecision {
     /// The pair selection and weighting parameters.
-    pub pairs: Pairs,
+    pub pairs: PairwiseParams,
 }
 
 impl QueryLoss for MeanPrecision {
-    fn pairs(self) -> Pairs {
+    fn pairs(self) -> PairwiseParams {
         self.pairs
     }
 
@@ -29,27 +29,27 @@ impl QueryLoss for MeanPrecision {
     /// * The contribution at j, n(j)/j, is gained or lost.
     /// * So is the contribution at i: n(i)/i, or (n(i) + 1)/i if that row was not relevant.
     /// * Each relevant row in between has one more or one fewer above it, for a total of s(j − 1) − s(i).
-    fn worth(self, labels: &[f64], [upper, lower]: &mut [Vec<f64>; 2]) -> f64 {
+    fn rank_terms(self, labels: &[f64], [upper, lower]: &mut [Vec<f64>; 2]) -> f64 {
         upper.clear();
         lower.clear();
-        let (mut relevant, mut shares) = (0.0, 0.0);
+        let (mut relevant, mut reciprocal_ranks) = (0.0, 0.0);
         for (rank, label) in labels.iter().enumerate() {
             let k = (rank + 1) as f64;
-            let (own, before) = (f64::from(u8::from(*label > 0.0)), shares);
-            relevant += own;
-            shares += own / k;
-            upper.push((relevant + (1.0 - own)) / k - shares);
+            let (is_relevant, before) = (f64::from(u8::from(*label > 0.0)), reciprocal_ranks);
+            relevant += is_relevant;
+            reciprocal_ranks += is_relevant / k;
+            upper.push((relevant + (1.0 - is_relevant)) / k - reciprocal_ranks);
             lower.push(before - relevant / k);
         }
         if relevant > 0.0 { 1.0 / relevant } else { 0.0 }
     }
 
     #[inline(always)]
-    fn change(upper: [f64; 2], lower: [f64; 2]) -> f64 {
+    fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64 {
         upper[0] + lower[1]
     }
 
-    fn loss(self, ranked: &Ranked) -> f64 {
-        1.0 - ranked.average_precision(super::MEASURED_RANKS)
+    fn loss(self, ranked: &RankedQuery) -> f64 {
+        1.0 - ranked.average_precision(super::EVAL_AT)
     }
 }

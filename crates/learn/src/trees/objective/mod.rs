@@ -10,46 +10,46 @@ mod huber;
 mod lambdarank;
 mod map;
 mod multiclass;
+mod multiclass_brier;
 mod poisson;
 mod quantile;
-mod shares;
 mod squared_error;
 mod tweedie;
 
 use serde::{Deserialize, Serialize};
 
-use super::queries::Ranking;
+use super::ranking_gradients::RankingObjective;
 use crate::kernels::LANES;
-use crate::kernels::each::Function;
+use crate::kernels::elementwise::ElementwiseFunction;
 use crate::math;
-use crate::model::Task;
-use crate::query::{MOST_LABEL, Ranked};
+use crate::model::PredictionTask;
+use crate::query_group::{MAX_RELEVANCE_LABEL, RankedQuery};
 
-pub use absolute::Absolute;
-pub use binary::Binary;
-pub use gamma::Gamma;
-pub use huber::Huber;
-pub use lambdarank::Lambdarank;
+pub use absolute::AbsoluteObjective;
+pub use binary::BinaryObjective;
+pub use gamma::GammaObjective;
+pub use huber::HuberObjective;
+pub use lambdarank::LambdarankObjective;
 pub use map::MeanPrecision;
-pub use multiclass::Multiclass;
-pub use poisson::Poisson;
-pub use quantile::Quantile;
-pub use shares::Shares;
+pub use multiclass::SoftmaxObjective;
+pub use multiclass_brier::MulticlassBrierObjective;
+pub use poisson::PoissonObjective;
+pub use quantile::QuantileObjective;
 pub use squared_error::SquaredError;
-pub use tweedie::Tweedie;
+pub use tweedie::TweedieObjective;
 
 /// An objective whose loss depends on one score per row.
-pub trait Row: Copy {
+pub trait PointwiseObjective: Copy {
     /// Returns the gradient, the Hessian (or a surrogate for it), and the loss.
-    fn row(self, score: f64, target: f64) -> [f64; 3];
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3];
 }
 
 /// The rank cutoff of the reported ranking loss, such as NDCG@10.
-pub const MEASURED_RANKS: usize = 10;
+pub const EVAL_AT: usize = 10;
 
 /// The parameters of pairwise ranking objectives. The names and defaults follow LightGBM.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Pairs {
+pub struct PairwiseParams {
     /// Only pairs whose higher-ranked row is within this many top ranks are used.
     pub truncation_level: u32,
     /// The steepness of the sigmoid that models the probability of a pair being misordered.
@@ -61,63 +61,63 @@ pub struct Pairs {
 /// A ranking objective, whose loss depends on all rows of a query.
 pub trait QueryLoss: Copy {
     /// Returns the pair selection and weighting parameters.
-    fn pairs(self) -> Pairs;
+    fn pairs(self) -> PairwiseParams;
     /// Given a query's labels in ranked order, fills `terms` with two values per rank for use by [`Self::swap_delta`].
     ///
     /// Returns the normalization factor of all deltas, or 0 if the query has no relevant rows.
-    fn worth(self, labels: &[f64], worth: &mut [Vec<f64>; 2]) -> f64;
+    fn rank_terms(self, labels: &[f64], worth: &mut [Vec<f64>; 2]) -> f64;
     /// Returns the unnormalized change in the metric if two rows with different labels swapped ranks.
-    fn change(upper: [f64; 2], lower: [f64; 2]) -> f64;
+    fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64;
     /// Returns 1 minus the metric over the top [`EVAL_AT`] ranks. Early stopping monitors this.
-    fn loss(self, ranked: &Ranked) -> f64;
+    fn loss(self, ranked: &RankedQuery) -> f64;
 }
 
 /// An objective with one score per class.
-pub trait Classes: Copy {
+pub trait MulticlassObjective: Copy {
     /// Converts the scores of `LANES` rows in place to the predictions that [`Self::gradient`] takes, and returns the
     /// rows' losses.
-    fn block(self, scores: &mut [[f64; LANES]], target: &[f64; LANES]) -> [f64; LANES];
+    fn evaluate_block(self, scores: &mut [[f64; LANES]], target: &[f64; LANES]) -> [f64; LANES];
     /// Returns the gradient and Hessian (or a surrogate) for one class. `hit` is 1 for the row's true class, and 0
     /// otherwise.
-    fn slope(self, prediction: f64, hit: f64) -> [f64; 2];
+    fn gradient(self, prediction: f64, hit: f64) -> [f64; 2];
 }
 
 /// The objective function of a tree learner, in terms of the raw score f and the target y.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Objective {
+pub enum TreeObjective {
     /// (f − y)² / 2.
     SquaredError(SquaredError),
     /// ln(1 + e^f) − y f.
-    Binary(Binary),
+    Binary(BinaryObjective),
     /// (f − y)² / 2 of a probability f.
     Brier(SquaredError),
     /// The Huber loss: squared for small residuals, and absolute for large ones.
-    Huber(Huber),
+    Huber(HuberObjective),
     /// The pinball loss.
-    Quantile(Quantile),
+    Quantile(QuantileObjective),
     /// |f − y|.
-    Absolute(Absolute),
+    Absolute(AbsoluteObjective),
     /// e^f − y f.
-    Poisson(Poisson),
+    Poisson(PoissonObjective),
     /// Tweedie deviance between Poisson and gamma.
-    Tweedie(Tweedie),
+    Tweedie(TweedieObjective),
     /// f + y e^−f.
-    Gamma(Gamma),
+    Gamma(GammaObjective),
     /// 1 − NDCG of queries.
-    Lambdarank(Lambdarank),
+    Lambdarank(LambdarankObjective),
     /// 1 − average precision of queries.
     Map(MeanPrecision),
     /// ln Σ e^f_k − f_y.
-    Multiclass(Multiclass),
+    Multiclass(SoftmaxObjective),
     /// Σ (f_k − [y = k])² / 2.
-    Shares(Shares),
+    Shares(MulticlassBrierObjective),
 }
 
 /// The inverse link function, which converts raw scores to predictions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Link {
+pub enum LinkFunction {
     /// The score is the prediction.
     Identity,
     /// The score, clamped to [0, 1].
@@ -138,42 +138,42 @@ pub enum Link {
     Step,
 }
 
-impl Link {
+impl LinkFunction {
     /// Converts row-major scores, `outputs` per row, to predictions in place.
     pub fn predict(self, scores: &mut [f64], outputs: usize) {
         match self {
-            Link::Identity => {}
-            Link::Probability => scores.iter_mut().for_each(|x| *x = x.clamp(0.0, 1.0)),
-            Link::Logistic => Function::Sigmoid.apply(scores),
-            Link::Log => Function::Exp.apply(scores),
-            Link::Softmax => scores.chunks_exact_mut(outputs).for_each(softmax),
-            Link::Shares => scores.chunks_exact_mut(outputs).for_each(shares),
-            Link::Square => scores.iter_mut().for_each(|x| *x *= x.abs()),
-            Link::LogOnePlus => scores.iter_mut().for_each(|x| *x = math::log1pexp(*x)),
-            Link::Step => scores.iter_mut().filter(|x| !x.is_nan()).for_each(|x| *x = f64::from(u8::from(*x > 0.0))),
+            LinkFunction::Identity => {}
+            LinkFunction::Probability => scores.iter_mut().for_each(|x| *x = x.clamp(0.0, 1.0)),
+            LinkFunction::Logistic => ElementwiseFunction::Sigmoid.apply(scores),
+            LinkFunction::Log => ElementwiseFunction::Exp.apply(scores),
+            LinkFunction::Softmax => scores.chunks_exact_mut(outputs).for_each(softmax),
+            LinkFunction::Shares => scores.chunks_exact_mut(outputs).for_each(normalize_probabilities),
+            LinkFunction::Square => scores.iter_mut().for_each(|x| *x *= x.abs()),
+            LinkFunction::LogOnePlus => scores.iter_mut().for_each(|x| *x = math::log1pexp(*x)),
+            LinkFunction::Step => scores.iter_mut().filter(|x| !x.is_nan()).for_each(|x| *x = f64::from(u8::from(*x > 0.0))),
         }
     }
 }
 
 /// Applies the softmax function in place.
 fn softmax(scores: &mut [f64]) {
-    let most = scores.iter().fold(f64::NEG_INFINITY, |a, &b| if b > a { b } else { a });
-    scores.iter_mut().for_each(|x| *x = math::exp(*x - most));
+    let max = scores.iter().fold(f64::NEG_INFINITY, |a, &b| if b > a { b } else { a });
+    scores.iter_mut().for_each(|x| *x = math::exp(*x - max));
     let sum: f64 = scores.iter().sum();
     scores.iter_mut().for_each(|x| *x /= sum);
 }
 
 /// Clamps the scores at 0 and normalizes them to sum to 1. The result is uniform if all are 0.
-fn shares(scores: &mut [f64]) {
+fn normalize_probabilities(scores: &mut [f64]) {
     scores.iter_mut().for_each(|x| *x = if *x > 0.0 { *x } else { 0.0 });
     let sum: f64 = scores.iter().sum();
-    let even = 1.0 / scores.len() as f64;
-    scores.iter_mut().for_each(|x| *x = if sum > 0.0 { *x / sum } else { even });
+    let uniform = 1.0 / scores.len() as f64;
+    scores.iter_mut().for_each(|x| *x = if sum > 0.0 { *x / sum } else { uniform });
 }
 
 /// The target values that an objective accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Targets {
+pub enum TargetDomain {
     /// Any number.
     Any,
     /// 0 or 1.
@@ -188,56 +188,64 @@ pub enum Targets {
     Labels(u32),
 }
 
-impl Objective {
+impl TreeObjective {
     /// Returns the function that converts raw scores to predictions.
-    pub fn link(self) -> Link {
+    pub fn link(self) -> LinkFunction {
         match self {
-            Objective::SquaredError(_) | Objective::Huber(_) | Objective::Quantile(_) | Objective::Absolute(_) => Link::Identity,
-            Objective::Lambdarank(_) | Objective::Map(_) => Link::Identity,
-            Objective::Brier(_) => Link::Probability,
-            Objective::Binary(_) => Link::Logistic,
-            Objective::Poisson(_) | Objective::Tweedie(_) | Objective::Gamma(_) => Link::Log,
-            Objective::Multiclass(_) => Link::Softmax,
-            Objective::Shares(_) => Link::Shares,
+            TreeObjective::SquaredError(_)
+            | TreeObjective::Huber(_)
+            | TreeObjective::Quantile(_)
+            | TreeObjective::Absolute(_) => LinkFunction::Identity,
+            TreeObjective::Lambdarank(_) | TreeObjective::Map(_) => LinkFunction::Identity,
+            TreeObjective::Brier(_) => LinkFunction::Probability,
+            TreeObjective::Binary(_) => LinkFunction::Logistic,
+            TreeObjective::Poisson(_) | TreeObjective::Tweedie(_) | TreeObjective::Gamma(_) => LinkFunction::Log,
+            TreeObjective::Multiclass(_) => LinkFunction::Softmax,
+            TreeObjective::Shares(_) => LinkFunction::Shares,
         }
     }
 
     /// Returns the prediction task.
-    pub fn task(self) -> Task {
+    pub fn task(self) -> PredictionTask {
         match self {
-            Objective::Binary(_) | Objective::Brier(_) => Task::Binary,
-            Objective::Lambdarank(_) | Objective::Map(_) => Task::Ranking,
-            Objective::Multiclass(_) | Objective::Shares(_) => Task::Multiclass,
-            _ => Task::Regression,
+            TreeObjective::Binary(_) | TreeObjective::Brier(_) => PredictionTask::Binary,
+            TreeObjective::Lambdarank(_) | TreeObjective::Map(_) => PredictionTask::Ranking,
+            TreeObjective::Multiclass(_) | TreeObjective::Shares(_) => PredictionTask::Multiclass,
+            _ => PredictionTask::Regression,
         }
     }
 
     /// Returns the target values that the objective accepts.
-    pub fn targets(self) -> Targets {
+    pub fn targets(self) -> TargetDomain {
         match self {
-            Objective::SquaredError(_) | Objective::Huber(_) | Objective::Quantile(_) | Objective::Absolute(_) => Targets::Any,
-            Objective::Binary(_) | Objective::Brier(_) => Targets::Classes,
-            Objective::Poisson(_) | Objective::Tweedie(_) => Targets::NotNegative,
-            Objective::Gamma(_) => Targets::Positive,
-            Objective::Lambdarank(_) => Targets::Labels(MOST_LABEL),
-            Objective::Map(_) => Targets::Labels(1),
-            Objective::Multiclass(Multiclass { classes }) | Objective::Shares(Shares { classes }) => Targets::Below(classes),
+            TreeObjective::SquaredError(_)
+            | TreeObjective::Huber(_)
+            | TreeObjective::Quantile(_)
+            | TreeObjective::Absolute(_) => TargetDomain::Any,
+            TreeObjective::Binary(_) | TreeObjective::Brier(_) => TargetDomain::Classes,
+            TreeObjective::Poisson(_) | TreeObjective::Tweedie(_) => TargetDomain::NotNegative,
+            TreeObjective::Gamma(_) => TargetDomain::Positive,
+            TreeObjective::Lambdarank(_) => TargetDomain::Labels(MAX_RELEVANCE_LABEL),
+            TreeObjective::Map(_) => TargetDomain::Labels(1),
+            TreeObjective::Multiclass(SoftmaxObjective { classes })
+            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => TargetDomain::Below(classes),
         }
     }
 
     /// Returns the number of scores per row, which is also the number of trees per round.
     pub fn outputs(self) -> usize {
         match self {
-            Objective::Multiclass(Multiclass { classes }) | Objective::Shares(Shares { classes }) => classes as usize,
+            TreeObjective::Multiclass(SoftmaxObjective { classes })
+            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => classes as usize,
             _ => 1,
         }
     }
 
     /// Returns the ranking objective, if this is one. Ranking models have a base score of 0.
-    pub fn ranking(self) -> Option<Ranking> {
+    pub fn ranking(self) -> Option<RankingObjective> {
         match self {
-            Objective::Lambdarank(loss) => Some(Ranking::Gain(loss)),
-            Objective::Map(loss) => Some(Ranking::Precision(loss)),
+            TreeObjective::Lambdarank(loss) => Some(RankingObjective::Gain(loss)),
+            TreeObjective::Map(loss) => Some(RankingObjective::Precision(loss)),
             _ => None,
         }
     }
@@ -248,8 +256,8 @@ impl Objective {
     /// loss.
     pub fn quantile(self) -> Option<f64> {
         match self {
-            Objective::Quantile(q) => Some(q.probability),
-            Objective::Absolute(_) => Some(0.5),
+            TreeObjective::Quantile(q) => Some(q.probability),
+            TreeObjective::Absolute(_) => Some(0.5),
             _ => None,
         }
     }
@@ -260,13 +268,13 @@ mod tests {
     use super::*;
 
     /// Checks the derivatives against finite differences.
-    fn check(row: impl Row, scores: &[f64], target: f64, curvature: bool) {
+    fn check(row: impl PointwiseObjective, scores: &[f64], target: f64, check_hessian: bool) {
         const STEP: f64 = 1e-5;
         for &f in scores {
-            let at = |f: f64| row.row(f, target);
-            let slope = (at(f + STEP)[2] - at(f - STEP)[2]) / (2.0 * STEP);
-            assert!((slope - at(f)[0]).abs() < 1e-6 * slope.abs().max(1.0), "{f}: {slope} {:?}", at(f));
-            if curvature {
+            let at = |f: f64| row.evaluate(f, target);
+            let gradient = (at(f + STEP)[2] - at(f - STEP)[2]) / (2.0 * STEP);
+            assert!((gradient - at(f)[0]).abs() < 1e-6 * gradient.abs().max(1.0), "{f}: {gradient} {:?}", at(f));
+            if check_hessian {
                 let second = (at(f + STEP)[0] - at(f - STEP)[0]) / (2.0 * STEP);
                 assert!((second - at(f)[1]).abs() < 1e-6 * second.abs().max(1.0), "{f}: {second} {:?}", at(f));
             }
@@ -274,57 +282,57 @@ mod tests {
     }
 
     /// Checks the derivatives of a multiclass objective with respect to the score of `class`.
-    fn check_class(classes: impl Classes, scores: [f64; 3], class: usize, target: f64, factor: f64) {
+    fn check_class(classes: impl MulticlassObjective, scores: [f64; 3], class: usize, target: f64, factor: f64) {
         const STEP: f64 = 1e-5;
         let at = |d: f64| {
             let mut block = scores.map(|f| [f; LANES]);
             block[class] = block[class].map(|f| f + d);
-            let loss = classes.block(&mut block, &[target; LANES])[3];
+            let loss = classes.evaluate_block(&mut block, &[target; LANES])[3];
             let hit = if target == class as f64 { 1.0 } else { 0.0 };
-            (loss, classes.slope(block[class][3], hit))
+            (loss, classes.gradient(block[class][3], hit))
         };
-        let slope = (at(STEP).0 - at(-STEP).0) / (2.0 * STEP);
-        assert!((slope - at(0.0).1[0]).abs() < 1e-6, "{scores:?} {class} {target}: {slope} {:?}", at(0.0));
+        let gradient = (at(STEP).0 - at(-STEP).0) / (2.0 * STEP);
+        assert!((gradient - at(0.0).1[0]).abs() < 1e-6, "{scores:?} {class} {target}: {gradient} {:?}", at(0.0));
         let second = (at(STEP).1[0] - at(-STEP).1[0]) / (2.0 * STEP) * factor;
         assert!((second - at(0.0).1[1]).abs() < 1e-6, "{scores:?} {class} {target}: {second} {:?}", at(0.0));
     }
 
     #[test]
-    fn derivatives_of_many_classes_are_those_of_the_loss() {
+    fn multiclass_derivatives_match_finite_differences() {
         for scores in [[0.0, 0.0, 0.0], [1.0, -2.0, 0.3], [-30.0, 40.0, 39.0]] {
             for class in 0..3 {
                 for target in [0.0, 1.0, 2.0] {
-                    check_class(Multiclass { classes: 3 }, scores, class, target, 1.5);
-                    check_class(Shares { classes: 3 }, scores, class, target, 1.0);
+                    check_class(SoftmaxObjective { classes: 3 }, scores, class, target, 1.5);
+                    check_class(MulticlassBrierObjective { classes: 3 }, scores, class, target, 1.0);
                 }
             }
         }
     }
 
     #[test]
-    fn links_of_many_classes_sum_to_one() {
+    fn multiclass_predictions_sum_to_one() {
         let mut scores = [0.0, 0.0, 800.0, 798.0, -3.0, -1.0];
-        Link::Softmax.predict(&mut scores, 2);
+        LinkFunction::Softmax.predict(&mut scores, 2);
         assert!(scores.chunks(2).all(|p| (p[0] + p[1] - 1.0).abs() < 1e-15), "{scores:?}");
         assert!((scores[2] - math::sigmoid(2.0)).abs() < 1e-15, "{scores:?}");
         let mut shares = [0.5, 0.25, -0.1, 0.3, 0.0, -0.2];
-        Link::Shares.predict(&mut shares, 2);
+        LinkFunction::Shares.predict(&mut shares, 2);
         assert_eq!(shares, [0.5 / 0.75, 0.25 / 0.75, 0.0, 1.0, 0.5, 0.5]);
     }
 
     #[test]
-    fn derivatives_are_those_of_the_loss() {
+    fn derivatives_match_finite_differences() {
         let scores = [-3.1, -0.7, 0.2, 1.3, 2.9];
         for target in [0.0, 1.0] {
             check(SquaredError, &scores, target, true);
-            check(Binary, &scores, target, true);
-            check(Huber { delta: 0.9 }, &scores, target, false);
-            check(Quantile { probability: 0.3 }, &scores, target, false);
-            check(Absolute, &scores, target, false);
-            check(Poisson { caution: 0.0 }, &scores, target, true);
-            check(Tweedie { power: 1.4 }, &scores, target, true);
+            check(BinaryObjective, &scores, target, true);
+            check(HuberObjective { delta: 0.9 }, &scores, target, false);
+            check(QuantileObjective { probability: 0.3 }, &scores, target, false);
+            check(AbsoluteObjective, &scores, target, false);
+            check(PoissonObjective { caution: 0.0 }, &scores, target, true);
+            check(TweedieObjective { power: 1.4 }, &scores, target, true);
         }
-        check(Gamma, &scores, 2.5, true);
-        assert!(Poisson { caution: 0.7 }.row(0.0, 1.0)[1] > 2.0);
+        check(GammaObjective, &scores, 2.5, true);
+        assert!(PoissonObjective { caution: 0.7 }.evaluate(0.0, 1.0)[1] > 2.0);
     }
 }

@@ -2,19 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 use crate::math;
 
 /// e^f − y f. As in LightGBM, the Hessian is multiplied by e^caution, which keeps early steps small.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Poisson {
+pub struct PoissonObjective {
     /// LightGBM's `poisson_max_delta_step`.
     pub caution: f64,
 }
 
-impl Row for Poisson {
+impl PointwiseObjective for PoissonObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let mean = math::exp(score);
         [mean - target, mean * math::exp(self.caution), mean - target * score]
     }

@@ -2,20 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Row;
+use super::PointwiseObjective;
 
 /// (1 − p) (f − y) if the score is above the target, and p (y − f) otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Quantile {
+pub struct QuantileObjective {
     /// The quantile level p.
     pub probability: f64,
 }
 
-impl Row for Quantile {
+impl PointwiseObjective for QuantileObjective {
     #[inline(always)]
-    fn row(self, score: f64, target: f64) -> [f64; 3] {
+    fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let d = score - target;
-        let slope = if d >= 0.0 { 1.0 - self.probability } else { -self.probability };
-        [slope, 1.0, slope * d]
+        let gradient = if d >= 0.0 { 1.0 - self.probability } else { -self.probability };
+        [gradient, 1.0, gradient * d]
     }
 }

@@ -1,25 +1,25 @@
 //! TreeSHAP preprocessing: the edges of a tree in depth-first order, with all terms that do not depend on the row.
 
-use crate::trees::tree::Tree;
+use crate::trees::tree::DecisionTree;
 
-use super::quadrature::{Point, rule};
+use super::quadrature::{QuadraturePoint, gauss_legendre};
 
 /// The edges of a tree, with parents before children.
-pub(super) struct Plan {
+pub(super) struct ShapPlan {
     /// The expected value of the tree: the mean of its leaf values, weighted by cover.
     pub expected: f64,
     /// The number of edges on the longest path.
     pub depth: usize,
     /// The quadrature points.
-    pub points: Vec<Point>,
+    pub points: Vec<QuadraturePoint>,
     /// The edges in depth-first order.
-    pub edges: Vec<Edge>,
+    pub edges: Vec<ShapEdge>,
     /// The factors of each edge at each quadrature point.
-    pub factors: Vec<Factors>,
+    pub factors: Vec<EdgeFactors>,
 }
 
 /// The edge from a split to one of its children.
-pub(super) struct Edge {
+pub(super) struct ShapEdge {
     /// The index of the split.
     pub split: usize,
     /// Whether it leads to the left child.
@@ -27,15 +27,15 @@ pub(super) struct Edge {
     /// The number of edges from the root, including this one.
     pub depth: usize,
     /// The depth of the nearest ancestor edge on the same feature, or 0 if there is none.
-    pub above: usize,
+    pub previous_depth: usize,
     /// The leaf value, if the edge ends in a leaf.
     pub leaf: Option<f64>,
     /// The fraction of the split's cover that follows this edge.
-    pub share: f64,
+    pub cover_fraction: f64,
     /// The product of the cover fractions of this feature's edges, down to and including this one.
-    pass: f64,
+    zero_fraction: f64,
     /// The `zero_fraction` of the previous edge on the same feature.
-    pass_above: f64,
+    previous_zero_fraction: f64,
 }
 
 /// The terms of one edge at one quadrature point: the factor for the path product, and the weight with which its
@@ -44,15 +44,15 @@ pub(super) struct Edge {
 /// An edge supersedes the previous edge on the same feature. That edge's factor is divided out, and its weight is
 /// subtracted.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Factors {
+pub(super) struct EdgeFactors {
     /// The product factor for rows that follow this edge and the earlier edges on its feature.
     pub taken: f64,
     /// The product factor for rows that follow the earlier edges on its feature, but not this one.
-    pub left_out: f64,
+    pub not_taken: f64,
     /// The weight for rows that follow this edge and the earlier edges on its feature.
     pub taken_weight: f64,
     /// The weight for rows that follow the earlier edges on its feature, but not this one.
-    pub left_out_weight: f64,
+    pub not_taken_weight: f64,
 }
 
 /// The path from the root to the current edge.
@@ -67,33 +67,33 @@ struct Step {
     feature: usize,
     /// The feature's entry in `last` before this edge.
     before: usize,
-    pass: f64,
+    zero_fraction: f64,
     /// The fraction of the root's cover that reaches this point.
     reach: f64,
     /// The number of distinct features so far.
     features: usize,
 }
 
-impl Plan {
+impl ShapPlan {
     /// Preprocesses a validated tree.
-    pub fn new(tree: &Tree) -> Self {
+    pub fn new(tree: &DecisionTree) -> Self {
         let mut out = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
-        let most = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
-        let mut path = Path { steps: Vec::new(), last: vec![0; most] };
-        let mut waiting = Vec::new();
+        let feature_count = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
+        let mut path = Path { steps: Vec::new(), last: vec![0; feature_count] };
+        let mut stack = Vec::new();
         match tree.splits() {
             0 => out.expected = tree.value.first().copied().unwrap_or_default(),
-            _ => waiting.extend([(0, false, 1), (0, true, 1)]),
+            _ => stack.extend([(0, false, 1), (0, true, 1)]),
         }
         let mut features = 0;
-        while let Some((split, left, depth)) = waiting.pop() {
-            path.back_to(depth - 1);
+        while let Some((split, left, depth)) = stack.pop() {
+            path.truncate(depth - 1);
             let child = if left { tree.left[split] } else { tree.right[split] };
             let edge = path.enter(tree, split, left, depth);
             let leaf = usize::try_from(child).map_or_else(
                 |_| Some(tree.value[!child as usize]),
                 |next| {
-                    waiting.extend([(next, false, depth + 1), (next, true, depth + 1)]);
+                    stack.extend([(next, false, depth + 1), (next, true, depth + 1)]);
                     None
                 },
             );
@@ -102,9 +102,9 @@ impl Plan {
                 features = features.max(step.features);
             }
             out.depth = out.depth.max(depth);
-            out.edges.push(Edge { leaf, ..edge });
+            out.edges.push(ShapEdge { leaf, ..edge });
         }
-        out.points = rule(features.div_ceil(2));
+        out.points = gauss_legendre(features.div_ceil(2));
         out.factors = out.edges.iter().flat_map(|edge| out.points.iter().map(|point| edge.factors(*point))).collect();
         out
     }
@@ -112,7 +112,7 @@ impl Plan {
 
 impl Path {
     /// Removes all edges deeper than `depth`.
-    fn back_to(&mut self, depth: usize) {
+    fn truncate(&mut self, depth: usize) {
         while self.steps.len() > depth {
             if let Some(step) = self.steps.pop() {
                 self.last[step.feature] = step.before;
@@ -121,22 +121,22 @@ impl Path {
     }
 
     /// Extends the path by one edge.
-    fn enter(&mut self, tree: &Tree, split: usize, left: bool, depth: usize) -> Edge {
+    fn enter(&mut self, tree: &DecisionTree, split: usize, left: bool, depth: usize) -> ShapEdge {
         let feature = tree.feature[split] as usize;
-        let share = share(tree, split, left);
-        let above = self.last[feature];
-        let pass_above = if above > 0 { self.steps[above - 1].pass } else { 1.0 };
-        let pass = pass_above * share;
+        let share = child_cover_fraction(tree, split, left);
+        let previous_depth = self.last[feature];
+        let previous_zero_fraction = if previous_depth > 0 { self.steps[previous_depth - 1].zero_fraction } else { 1.0 };
+        let zero_fraction = previous_zero_fraction * share;
         let (reach, features) = self.steps.last().map_or((1.0, 0), |step| (step.reach, step.features));
-        let features = features + usize::from(above == 0);
-        self.steps.push(Step { feature, before: above, pass, reach: reach * share, features });
+        let features = features + usize::from(previous_depth == 0);
+        self.steps.push(Step { feature, before: previous_depth, zero_fraction, reach: reach * share, features });
         self.last[feature] = depth;
-        Edge { split, left, depth, above, leaf: None, share, pass, pass_above }
+        ShapEdge { split, left, depth, previous_depth, leaf: None, cover_fraction: share, zero_fraction, previous_zero_fraction }
     }
 }
 
 /// Returns the fraction of a split's cover that goes to one child, or 1/2 if the cover is zero.
-fn share(tree: &Tree, split: usize, left: bool) -> f64 {
+fn child_cover_fraction(tree: &DecisionTree, split: usize, left: bool) -> f64 {
     let cover = |child: i32| usize::try_from(child).map_or_else(|_| tree.leaf_cover[!child as usize], |s| tree.cover[s]);
     let (l, r) = (cover(tree.left[split]), cover(tree.right[split]));
     let both = l + r;
@@ -146,22 +146,22 @@ fn share(tree: &Tree, split: usize, left: bool) -> f64 {
     }
 }
 
-impl Edge {
-    fn factors(&self, Point { at, rest, .. }: Point) -> Factors {
-        let taken = self.pass * rest + at;
-        let taken_weight = (1.0 - self.pass) / taken;
+impl ShapEdge {
+    fn factors(&self, QuadraturePoint { at, complement: rest, .. }: QuadraturePoint) -> EdgeFactors {
+        let taken = self.zero_fraction * rest + at;
+        let taken_weight = (1.0 - self.zero_fraction) / taken;
         // This is −z / (z · (1 − t)), in which z cancels.
-        let left_out_weight = -1.0 / rest;
-        if self.above == 0 {
-            return Factors { taken, left_out: self.pass * rest, taken_weight, left_out_weight };
+        let not_taken_weight = -1.0 / rest;
+        if self.previous_depth == 0 {
+            return EdgeFactors { taken, not_taken: self.zero_fraction * rest, taken_weight, not_taken_weight };
         }
-        let above = self.pass_above * rest + at;
-        let above_weight = (1.0 - self.pass_above) / above;
-        Factors {
+        let above = self.previous_zero_fraction * rest + at;
+        let above_weight = (1.0 - self.previous_zero_fraction) / above;
+        EdgeFactors {
             taken: taken / above,
-            left_out: self.pass * rest / above,
+            not_taken: self.zero_fraction * rest / above,
             taken_weight: taken_weight - above_weight,
-            left_out_weight: left_out_weight - above_weight,
+            not_taken_weight: not_taken_weight - above_weight,
         }
     }
 }

@@ -1,19 +1,19 @@
 //! TreeSHAP kernel: a SIMD traversal of all edges of a tree, which accumulates each feature's contribution for a block
 //! of rows.
 
-use crate::kernels::level::Kernel;
-use crate::kernels::{LANES, Vector};
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{LANES, SimdVector};
 use crate::trees::model::goes_left;
-use crate::trees::tree::Tree;
+use crate::trees::tree::DecisionTree;
 
-use super::Chunk;
-use super::plan::{Edge, Factors, Plan};
+use super::ShapChunk;
+use super::plan::{EdgeFactors, ShapEdge, ShapPlan};
 
 /// Adds one tree's SHAP values to one output of all rows of a chunk.
-pub(super) struct Walk<'a> {
-    pub plan: &'a Plan,
-    pub tree: &'a Tree,
-    pub chunk: &'a mut Chunk,
+pub(super) struct ShapKernel<'a> {
+    pub plan: &'a ShapPlan,
+    pub tree: &'a DecisionTree,
+    pub chunk: &'a mut ShapChunk,
     pub output: usize,
 }
 
@@ -30,11 +30,11 @@ struct Path {
     sums: Vec<[f64; LANES]>,
 }
 
-impl Kernel for Walk<'_> {
+impl SimdKernel for ShapKernel<'_> {
     type Output = ();
 
     #[inline(always)]
-    fn run<V: Vector>(self) {
+    fn run<V: SimdVector>(self) {
         let Self { plan, tree, chunk, output } = self;
         let (features, points) = (chunk.features, plan.points.len());
         let mut path = Path {
@@ -52,18 +52,18 @@ impl Kernel for Walk<'_> {
         for (b, sums) in sums.enumerate() {
             let values = &chunk.values[b * features..][..features];
             for (split, left) in lefts.iter_mut().enumerate() {
-                decide(tree, split, &values[tree.feature[split] as usize], left);
+                evaluate_split(tree, split, &values[tree.feature[split] as usize], left);
             }
-            let own = &mut sums[output * (features + 1)..][..features + 1];
-            path.walk::<V>(plan, tree, &lefts, own);
-            own[features].iter_mut().for_each(|sum| *sum += plan.expected);
+            let output_sums = &mut sums[output * (features + 1)..][..features + 1];
+            path.walk::<V>(plan, tree, &lefts, output_sums);
+            output_sums[features].iter_mut().for_each(|sum| *sum += plan.expected);
         }
     }
 }
 
 /// Writes 1 for rows that go left at a split, and 0 for the others.
 #[inline(always)]
-fn decide(tree: &Tree, split: usize, values: &[u32; LANES], out: &mut [f64; LANES]) {
+fn evaluate_split(tree: &DecisionTree, split: usize, values: &[u32; LANES], out: &mut [f64; LANES]) {
     if tree.categorical[split] {
         out.iter_mut().zip(values).for_each(|(o, &bits)| *o = f64::from(u8::from(goes_left(tree, split, bits))));
         return;
@@ -77,7 +77,7 @@ fn decide(tree: &Tree, split: usize, values: &[u32; LANES], out: &mut [f64; LANE
 
 impl Path {
     #[inline(always)]
-    fn walk<V: Vector>(&mut self, plan: &Plan, tree: &Tree, lefts: &[[f64; LANES]], out: &mut [[f64; LANES]]) {
+    fn walk<V: SimdVector>(&mut self, plan: &ShapPlan, tree: &DecisionTree, lefts: &[[f64; LANES]], out: &mut [[f64; LANES]]) {
         let mut depth = 0;
         for (e, edge) in plan.edges.iter().enumerate() {
             while depth >= edge.depth {
@@ -96,26 +96,26 @@ impl Path {
 
     /// Propagates the path products down an edge. At a leaf, it multiplies them by the leaf value to start the sums.
     #[inline(always)]
-    fn enter<V: Vector>(&mut self, edge: &Edge, factors: &[Factors], left: &[f64; LANES]) {
+    fn enter<V: SimdVector>(&mut self, edge: &ShapEdge, factors: &[EdgeFactors], left: &[f64; LANES]) {
         let (points, depth) = (self.points, edge.depth);
-        let above = self.taken[edge.above];
+        let above = self.taken[edge.previous_depth];
         let taken = &mut self.taken[depth];
         for l in 0..LANES {
             taken[l] = if edge.left { left[l] } else { 1.0 - left[l] } * above[l];
         }
-        let (before, own) = self.products.split_at_mut(depth * points);
-        let (before, own) = (&before[(depth - 1) * points..], &mut own[..points]);
+        let (parent, current) = self.products.split_at_mut(depth * points);
+        let (parent, current) = (&parent[(depth - 1) * points..], &mut current[..points]);
         let sums = &mut self.sums[depth * points..][..points];
-        let (half, share, value) = (V::splat(0.5), V::splat(edge.share), V::splat(edge.leaf.unwrap_or(0.0)));
+        let (half, share, value) = (V::splat(0.5), V::splat(edge.cover_fraction), V::splat(edge.leaf.unwrap_or(0.0)));
         for part in 0..V::PARTS {
             let (taken, above) = (V::load(taken, part), V::load(&above, part));
             for q in 0..points {
-                let (yes, no) = (V::splat(factors[q].taken), V::splat(factors[q].left_out));
+                let (yes, no) = (V::splat(factors[q].taken), V::splat(factors[q].not_taken));
                 // For rows that already left the path at an earlier edge on this feature, only the cover fraction
                 // applies.
                 let no = V::if_less(half, above, no, share);
-                let product = V::load(&before[q], part).times(V::if_less(half, taken, yes, no));
-                product.store(&mut own[q], part);
+                let product = V::load(&parent[q], part).times(V::if_less(half, taken, yes, no));
+                product.store(&mut current[q], part);
                 product.times(value).store(&mut sums[q], part);
             }
         }
@@ -123,24 +123,24 @@ impl Path {
 
     /// Propagates the leaf sums up an edge, and credits the edge's feature with its share of them.
     #[inline(always)]
-    fn leave<V: Vector>(&mut self, depth: usize, plan: &Plan, tree: &Tree, out: &mut [[f64; LANES]]) {
+    fn leave<V: SimdVector>(&mut self, depth: usize, plan: &ShapPlan, tree: &DecisionTree, out: &mut [[f64; LANES]]) {
         let (points, e) = (self.points, self.edges[depth]);
         let edge = &plan.edges[e];
         let factors = &plan.factors[e * points..][..points];
-        let (before, own) = self.sums.split_at_mut(depth * points);
-        let (before, own) = (&mut before[(depth - 1) * points..], &own[..points]);
-        let (taken, above) = (&self.taken[depth], &self.taken[edge.above]);
+        let (parent, current) = self.sums.split_at_mut(depth * points);
+        let (parent, current) = (&mut parent[(depth - 1) * points..], &current[..points]);
+        let (taken, above) = (&self.taken[depth], &self.taken[edge.previous_depth]);
         let out = &mut out[tree.feature[edge.split] as usize];
-        let (half, none) = (V::splat(0.5), V::splat(0.0));
+        let (half, zero) = (V::splat(0.5), V::splat(0.0));
         for part in 0..V::PARTS {
             let (taken, above) = (V::load(taken, part), V::load(above, part));
             let mut sum = V::load(out, part);
             for q in 0..points {
-                let (yes, no) = (V::splat(factors[q].taken_weight), V::splat(factors[q].left_out_weight));
-                let weight = V::if_less(half, taken, yes, V::if_less(half, above, no, none));
-                let leaves = V::load(&own[q], part);
+                let (yes, no) = (V::splat(factors[q].taken_weight), V::splat(factors[q].not_taken_weight));
+                let weight = V::if_less(half, taken, yes, V::if_less(half, above, no, zero));
+                let leaves = V::load(&current[q], part);
                 sum = sum.plus(leaves.times(weight));
-                V::load(&before[q], part).plus(leaves).store(&mut before[q], part);
+                V::load(&parent[q], part).plus(leaves).store(&mut parent[q], part);
             }
             sum.store(out, part);
         }

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::{Algorithm, Exchange, LearnError, Merge, Progress, Report};
-use crate::program::{Erased, Program};
-use crate::shard::{EncodedShard, Segment};
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial, ProgressMetric};
+use crate::program::{DistributedProgram, ErasedAlgorithm};
+use crate::shard::{DataSplit, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
-use crate::trees::batch::Batch;
-use crate::trees::boosting::{Boosting, Chapter, FittedTrees, Message, Part, State};
-use crate::trees::local::Local;
-use crate::trees::partial::Partial;
-use crate::trees::ranges::{Question, Rules};
+use crate::trees::batch::TreeBatch;
+use crate::trees::boosting::{BoostingBroadcast, BoostingState, BoostingStepInput, FittedTrees, PartialTree, TreeBoosting};
+use crate::trees::feature_partitions::{NodeQuery, SplitContext};
+use crate::trees::partial::TreePartial;
+use crate::trees::shard_state::TreeShardState;
 
 use super::columns::{EntrySample, count_entries, sample_threshold};
 use super::histogram::{SparseCell, SparseHistogram};
@@ -25,18 +25,22 @@ const STEP_CELLS: u64 = 1 << 20;
 const CACHED_CELLS: u64 = 1 << 22;
 
 /// Returns the distributed algorithm that fits these trees to dense or sparse features.
-pub(crate) fn create_program(boosting: Boosting) -> Box<dyn Program> {
-    if boosting.schema.is_sparse() { Box::new(Erased(SparseBoosting(boosting))) } else { Box::new(Erased(boosting)) }
+pub(crate) fn create_program(boosting: TreeBoosting) -> Box<dyn DistributedProgram> {
+    if boosting.schema.is_sparse() {
+        Box::new(ErasedAlgorithm(SparseBoosting(boosting)))
+    } else {
+        Box::new(ErasedAlgorithm(boosting))
+    }
 }
 
-struct SparseBoosting(Boosting);
+struct SparseBoosting(TreeBoosting);
 
 /// The histograms of nodes that may still be split, by tree and node.
 type HistogramCache = BTreeMap<(u32, u32), SparseHistogram>;
 
 #[derive(Default, Serialize, Deserialize)]
 struct SparseState {
-    boosting: State,
+    boosting: BoostingState,
     /// A node that is not cached costs the histograms of both of its children instead of one. The trees are the same.
     #[serde(skip)]
     cache: HistogramCache,
@@ -45,14 +49,14 @@ struct SparseState {
 #[derive(Serialize, Deserialize)]
 enum SparsePartial {
     /// The partial of a step that does not depend on how features are stored.
-    Common(Box<Partial>),
+    Common(Box<TreePartial>),
     Sample(EntrySample),
     Level(Vec<SparseHistogram>),
 }
 
 /// A node query of the next step.
-struct PlannedQuestion {
-    question: Question,
+struct PlannedNodeQuery {
+    query: NodeQuery,
     /// The number of its leading nodes whose histograms the workers build.
     built: usize,
 }
@@ -63,15 +67,15 @@ fn unexpected_partial() -> LearnError {
 
 impl SparsePartial {
     fn fault(error: &LearnError) -> Self {
-        Self::Common(Box::new(Partial::Fault(error.to_string())))
+        Self::Common(Box::new(TreePartial::Fault(error.to_string())))
     }
 
     fn is_fault(&self) -> bool {
-        matches!(self, Self::Common(partial) if matches!(**partial, Partial::Fault(_)))
+        matches!(self, Self::Common(partial) if matches!(**partial, TreePartial::Fault(_)))
     }
 }
 
-impl Merge for SparsePartial {
+impl MergeablePartial for SparsePartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             (Self::Common(left), Self::Common(right)) => left.merge(*right),
@@ -88,29 +92,30 @@ impl Merge for SparsePartial {
 
 impl SparseBoosting {
     /// Returns the node queries of the next step for the leading trees of a batch. The limits never change a tree.
-    fn plan_step(&self, state: &SparseState, batch: &Batch) -> Vec<Vec<PlannedQuestion>> {
+    fn plan_step(&self, state: &SparseState, batch: &TreeBatch) -> Vec<Vec<PlannedNodeQuery>> {
         let (rows, entries) = state.boosting.survey.as_ref().map_or((0, 0), |survey| (survey.rows, count_entries(survey)));
         let columns = state.boosting.begin.as_ref().and_then(|begin| begin.bins.sparse.as_ref());
-        let root_cells = entries.min(columns.map_or(0, |columns| columns.bin_count) * self.0.settings.together as u64).max(1);
+        let root_cells =
+            entries.min(columns.map_or(0, |columns| columns.bin_count) * self.0.settings.classes_per_tree as u64).max(1);
         let entries_per_row = entries.div_ceil(rows.max(1));
         // Only as many trees grow at a time as the cache can serve.
         let (mut trees_left, mut cells) = ((CACHED_CELLS / root_cells).max(1), 0);
         let mut plan = Vec::new();
         for tree in batch.trees() {
-            let mut questions = Vec::new();
-            for question in (0..tree.open()).map(|at| tree.question(at)) {
+            let mut queries = Vec::new();
+            for query in (0..tree.pending_count()).map(|at| tree.node_query(at)) {
                 if cells >= STEP_CELLS {
                     break;
                 }
-                let is_cached = question.parent.is_some_and(|parent| state.cache.contains_key(&(tree.tree, parent.node)));
-                let built = if is_cached { 1 } else { question.nodes.len() };
-                for open in &question.nodes[..built] {
+                let is_cached = query.parent.is_some_and(|parent| state.cache.contains_key(&(tree.tree, parent.node)));
+                let built = if is_cached { 1 } else { query.nodes.len() };
+                for open in &query.nodes[..built] {
                     cells += if open.depth == 0 { root_cells } else { root_cells.min(open.rows.saturating_mul(entries_per_row)) };
                 }
-                questions.push(PlannedQuestion { question, built });
+                queries.push(PlannedNodeQuery { query, built });
             }
-            plan.push(questions);
-            trees_left -= u64::from(tree.open() > 0);
+            plan.push(queries);
+            trees_left -= u64::from(tree.pending_count() > 0);
             if trees_left == 0 {
                 break;
             }
@@ -119,28 +124,32 @@ impl SparseBoosting {
     }
 
     /// Searches the splits of the nodes in a step, and grows their trees.
-    fn take_histograms(&self, state: &mut SparseState, histograms: Vec<SparseHistogram>) -> Result<Progress, LearnError> {
+    fn apply_histograms(
+        &self,
+        state: &mut SparseState,
+        histograms: Vec<SparseHistogram>,
+    ) -> Result<AlgorithmProgress, LearnError> {
         let plan = self.plan_step(state, state.boosting.growing.as_ref().ok_or_else(unexpected_partial)?);
         if plan.iter().flatten().map(|planned| planned.built).sum::<usize>() != histograms.len() {
             return Err(unexpected_partial());
         }
         let (cache, mut histograms) = (&mut state.cache, histograms.into_iter());
-        let grow = |batch: &mut Batch, rules: Rules<'_>| -> Result<(), LearnError> {
-            let columns = rules.bins.sparse.as_ref().ok_or_else(unexpected_partial)?;
-            for (tree, questions) in batch.trees_mut().iter_mut().zip(&plan).filter(|(_, questions)| !questions.is_empty()) {
-                for PlannedQuestion { question, built } in questions {
-                    let mut own: Vec<SparseHistogram> = histograms.by_ref().take(*built).collect();
+        let grow = |batch: &mut TreeBatch, context: SplitContext<'_>| -> Result<(), LearnError> {
+            let columns = context.bins.sparse.as_ref().ok_or_else(unexpected_partial)?;
+            for (tree, queries) in batch.trees_mut().iter_mut().zip(&plan).filter(|(_, queries)| !queries.is_empty()) {
+                for PlannedNodeQuery { query, built } in queries {
+                    let mut node_histograms: Vec<SparseHistogram> = histograms.by_ref().take(*built).collect();
                     // The larger sibling is the parent minus the smaller one.
-                    if let Some(mut parent) = question.parent.and_then(|parent| cache.remove(&(tree.tree, parent.node))) {
-                        parent.subtract(&own[0]);
-                        own.push(parent);
+                    if let Some(mut parent) = query.parent.and_then(|parent| cache.remove(&(tree.tree, parent.node))) {
+                        parent.subtract(&node_histograms[0]);
+                        node_histograms.push(parent);
                     }
-                    for (open, histogram) in question.nodes.iter().zip(own) {
-                        tree.hear(vec![NodeSearch::new(rules, columns, question, open).answer(&histogram)]);
+                    for (open, histogram) in query.nodes.iter().zip(node_histograms) {
+                        tree.record_results(vec![NodeSearch::new(context, columns, query, open).evaluate(&histogram)]);
                         cache.insert((tree.tree, open.node), histogram);
                     }
                 }
-                tree.close(rules, &mut [], questions.len());
+                tree.complete_queries(context, &mut [], queries.len());
                 let parents: BTreeSet<u32> = tree.list_possible_parents().collect();
                 cache.retain(|(number, node), _| *number != tree.tree || parents.contains(node));
             }
@@ -157,11 +166,11 @@ impl SparseBoosting {
     }
 }
 
-impl Algorithm for SparseBoosting {
+impl DistributedAlgorithm for SparseBoosting {
     type State = SparseState;
-    type Message = Message;
-    type Chapter = Chapter;
-    type Local = Local;
+    type StepInput = BoostingStepInput;
+    type BroadcastVariable = BoostingBroadcast;
+    type ShardState = TreeShardState;
     type Partial = SparsePartial;
     type Output = FittedTrees;
 
@@ -169,92 +178,104 @@ impl Algorithm for SparseBoosting {
         Ok(SparseState { boosting: self.0.start()?, cache: HistogramCache::new() })
     }
 
-    fn exchange(&self) -> Exchange {
-        Exchange::Sum
+    fn merge_strategy(&self) -> MergeStrategy {
+        MergeStrategy::Sum
     }
 
-    fn message(&self, state: &SparseState) -> Message {
+    fn step_input(&self, state: &SparseState) -> BoostingStepInput {
         let Some(batch) = state.boosting.growing.as_ref().filter(|batch| !batch.is_grown()) else {
-            let mut message = self.0.message(&state.boosting);
-            if let (Message::Sample { threshold, .. }, Some(survey)) = (&mut message, &state.boosting.survey) {
+            let mut message = self.0.step_input(&state.boosting);
+            if let (BoostingStepInput::Sample { threshold, .. }, Some(survey)) = (&mut message, &state.boosting.survey) {
                 *threshold = sample_threshold(survey);
             }
             return message;
         };
         let mut parts = Vec::new();
         for (tree, questions) in batch.trees().iter().zip(self.plan_step(state, batch)) {
-            let built = questions.iter().flat_map(|planned| &planned.question.nodes[..planned.built]);
+            let built = questions.iter().flat_map(|planned| &planned.query.nodes[..planned.built]);
             let nodes: Vec<u32> = built.map(|open| open.node).collect();
             if !nodes.is_empty() {
-                parts.push(Part { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes });
+                parts.push(PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes });
             }
         }
         let columns = state.boosting.begin.as_ref().map_or(0, |begin| begin.bins.features.len());
-        Message::Level { range: [0, columns as u32], parts }
+        BoostingStepInput::Level { range: [0, columns as u32], parts }
     }
 
-    fn chapter(&self, state: &SparseState, index: usize) -> Option<Chapter> {
-        self.0.chapter(&state.boosting, index)
+    fn broadcast_variable(&self, state: &SparseState, index: usize) -> Option<BoostingBroadcast> {
+        self.0.broadcast_variable(&state.boosting, index)
     }
 
-    fn advance(&self, message: &Message, chapters: &[Chapter], shard: &EncodedShard, local: &mut Local) {
-        self.0.advance(message, chapters, shard, local);
+    fn advance_shard_state(
+        &self,
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        local: &mut TreeShardState,
+    ) {
+        self.0.advance_shard_state(message, chapters, shard, local);
     }
 
-    fn reads_columns(&self, message: &Message, local: &Local) -> bool {
+    fn reads_columns(&self, message: &BoostingStepInput, local: &TreeShardState) -> bool {
         self.0.reads_columns(message, local)
     }
 
-    fn local_bytes(&self, local: &Local) -> usize {
-        self.0.local_bytes(local)
+    fn shard_state_bytes(&self, local: &TreeShardState) -> usize {
+        self.0.shard_state_bytes(local)
     }
 
-    fn save_local<'l>(&self, local: &'l Local) -> Option<Vec<StateSection<'l>>> {
-        self.0.save_local(local)
+    fn save_shard_state<'l>(&self, local: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
+        self.0.save_shard_state(local)
     }
 
-    fn load_local(&self, sections: &mut SectionReader<'_>) -> Result<Local, LearnError> {
-        self.0.load_local(sections)
+    fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<TreeShardState, LearnError> {
+        self.0.load_shard_state(sections)
     }
 
-    fn sum_bytes(&self, message: &Message) -> usize {
+    fn estimate_total_bytes(&self, message: &BoostingStepInput) -> usize {
         // The last node of a step may exceed the limit, and a merge holds both of its inputs.
-        if matches!(message, Message::Level { .. }) { 2 * STEP_CELLS as usize * size_of::<SparseCell>() } else { 0 }
+        if matches!(message, BoostingStepInput::Level { .. }) { 2 * STEP_CELLS as usize * size_of::<SparseCell>() } else { 0 }
     }
 
-    fn partial(&self, message: &Message, chapters: &[Chapter], shard: &EncodedShard, local: &Local) -> Option<SparsePartial> {
-        if shard.range(Segment::Validation).end == 0 {
+    fn partial(
+        &self,
+        message: &BoostingStepInput,
+        chapters: &[BoostingBroadcast],
+        shard: &EncodedShard,
+        local: &TreeShardState,
+    ) -> Option<SparsePartial> {
+        if shard.range(DataSplit::Validation).end == 0 {
             return None;
         }
         let settings = &self.0.settings;
-        let own = match (message, &local.fault) {
-            (Message::Sample { threshold, .. }, None) => {
-                EntrySample::draw(&self.0.schema, shard, settings.seed, *threshold).map(SparsePartial::Sample)
+        let result = match (message, &local.fault) {
+            (BoostingStepInput::Sample { threshold, .. }, None) => {
+                EntrySample::from_shard(&self.0.schema, shard, settings.seed, *threshold).map(SparsePartial::Sample)
             }
-            (Message::Level { parts, .. }, None) => {
-                let histograms = local.build_sparse_histograms(settings.together, shard, parts);
+            (BoostingStepInput::Level { parts, .. }, None) => {
+                let histograms = local.build_sparse_histograms(settings.classes_per_tree, shard, parts);
                 histograms.map(SparsePartial::Level).ok_or_else(unexpected_partial)
             }
             _ => return self.0.partial(message, chapters, shard, local).map(|partial| SparsePartial::Common(Box::new(partial))),
         };
-        Some(own.unwrap_or_else(|error| SparsePartial::fault(&error)))
+        Some(result.unwrap_or_else(|error| SparsePartial::fault(&error)))
     }
 
-    fn update(&self, state: &mut SparseState, total: Option<SparsePartial>) -> Result<Progress, LearnError> {
+    fn update(&self, state: &mut SparseState, total: Option<SparsePartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => self.0.update(&mut state.boosting, None),
             Some(SparsePartial::Common(partial)) => self.0.update(&mut state.boosting, Some(*partial)),
             Some(SparsePartial::Sample(sample)) if state.boosting.begin.is_none() => {
                 let bins = sample.into_bins(&self.0.settings, self.0.schema.width() as u32);
-                self.0.begin_with_bins(&mut state.boosting, bins)?;
-                Ok(Progress::Continue)
+                self.0.initialize_with_bins(&mut state.boosting, bins)?;
+                Ok(AlgorithmProgress::Continue)
             }
             Some(SparsePartial::Sample(_)) => Err(unexpected_partial()),
-            Some(SparsePartial::Level(histograms)) => self.take_histograms(state, histograms),
+            Some(SparsePartial::Level(histograms)) => self.apply_histograms(state, histograms),
         }
     }
 
-    fn report(&self, state: &SparseState) -> Vec<Report> {
+    fn report(&self, state: &SparseState) -> Vec<ProgressMetric> {
         self.0.report(&state.boosting)
     }
 

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::kernels::Design;
-use crate::shard::{EncodedShard, Schema, Segment};
-use crate::trees::bins::{self, Bins, FeatureBins};
-use crate::trees::edges::{ROWS, bins_with_zeros};
-use crate::trees::params::Settings;
-use crate::trees::sample::{self, Keys, SAMPLE, chosen};
-use crate::trees::survey::Survey;
+use crate::kernels::DesignMatrix;
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
+use crate::trees::bin_edges::{MIN_DATA_IN_BIN, bins_with_zeros};
+use crate::trees::bin_sample::{self, ColumnSample, SAMPLE_ROWS, sample_rows};
+use crate::trees::bins::{self, BinMappers, FeatureBins};
+use crate::trees::dataset_statistics::TreeDatasetStatistics;
+use crate::trees::params::TreeSettings;
 
 /// The target number of sampled entries. It also bounds the total number of bins.
 const SAMPLE_ENTRIES: u64 = 1 << 22;
@@ -31,34 +31,39 @@ pub struct SparseColumns {
 pub struct EntrySample {
     rows: u64,
     /// Each key has a feature index in its upper half and the key of a value in its lower half.
-    entries: Keys,
+    entries: ColumnSample,
 }
 
 /// Returns the number of stored entries in the training rows.
-pub(super) fn count_entries(survey: &Survey) -> u64 {
-    survey.slots.iter().flatten().sum()
+pub(super) fn count_entries(stats: &TreeDatasetStatistics) -> u64 {
+    stats.slots.iter().flatten().sum()
 }
 
 /// Returns the threshold for [`sample_rows`] that keeps both the rows and the entries of the sample within their
 /// limits.
-pub(super) fn sample_threshold(survey: &Survey) -> Option<u64> {
-    sample::threshold(survey.rows.max(count_entries(survey).div_ceil(SAMPLE_ENTRIES / SAMPLE)))
+pub(super) fn sample_threshold(stats: &TreeDatasetStatistics) -> Option<u64> {
+    bin_sample::threshold(stats.rows.max(count_entries(stats).div_ceil(SAMPLE_ENTRIES / SAMPLE_ROWS)))
 }
 
 /// Returns the bin of a value.
 pub(super) fn find_bin(bins: &FeatureBins, value: f64) -> u8 {
     match bins {
         FeatureBins::Numeric { edges, .. } if !value.is_nan() => edges.partition_point(|edge| *edge < value) as u8,
-        _ => bins.missing(),
+        _ => bins.missing_bin(),
     }
 }
 
 impl EntrySample {
     /// Samples the training rows of a shard.
-    pub(super) fn draw(schema: &Schema, shard: &EncodedShard, seed: u64, threshold: Option<u64>) -> Result<Self, LearnError> {
-        let design = Design::new(schema, shard, shard.range(Segment::Train))?;
-        let rows = chosen(seed, shard.index, design.rows, threshold);
-        let mut entries = Keys::default();
+    pub(super) fn from_shard(
+        schema: &EncodedSchema,
+        shard: &EncodedShard,
+        seed: u64,
+        threshold: Option<u64>,
+    ) -> Result<Self, LearnError> {
+        let design = DesignMatrix::new(schema, shard, shard.range(DataSplit::Train))?;
+        let rows = sample_rows(seed, shard.index, design.rows, threshold);
+        let mut entries = ColumnSample::default();
         for &row in &rows {
             design.for_each_entry(row as usize, |slot, value| {
                 if value != 0.0 {
@@ -76,21 +81,22 @@ impl EntrySample {
     }
 
     /// Computes the same bins that dense columns with these values would get.
-    pub(super) fn into_bins(self, settings: &Settings, width: u32) -> Bins {
-        let least_rows = if settings.regularization.min_samples_leaf as usize >= ROWS { ROWS } else { 1 };
+    pub(super) fn into_bins(self, settings: &TreeSettings, width: u32) -> BinMappers {
+        let min_data_in_bin =
+            if settings.regularization.min_samples_leaf as usize >= MIN_DATA_IN_BIN { MIN_DATA_IN_BIN } else { 1 };
         let (mut features, mut columns) = (Vec::new(), SparseColumns { width, ..SparseColumns::default() });
         for entries in self.entries.sorted().chunk_by(|a, b| a >> 32 == b >> 32) {
             let values = entries.iter().map(|key| f64::from(bins::value_of(*key as u32)));
             let values: Vec<f64> = values.filter(|value| !value.is_nan()).collect();
             let zeros = (self.rows as usize).saturating_sub(entries.len());
-            let own = bins_with_zeros(&values, zeros, settings.max_bins, least_rows);
+            let feature_bins = bins_with_zeros(&values, zeros, settings.max_bins, min_data_in_bin);
             let has_missing = values.len() < entries.len();
-            if own.count() > 1 || has_missing {
+            if feature_bins.count() > 1 || has_missing {
                 columns.slots.push((entries[0] >> 32) as u32);
-                columns.bin_count += own.count() as u64;
-                features.push(own);
+                columns.bin_count += feature_bins.count() as u64;
+                features.push(feature_bins);
             }
         }
-        Bins { features, more: Vec::new(), sparse: Some(columns) }
+        BinMappers { features, more: Vec::new(), sparse: Some(columns) }
     }
 }

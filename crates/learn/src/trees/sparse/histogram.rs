@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::trees::bins::Bins;
-use crate::trees::histogram::Pair;
+use crate::trees::bins::BinMappers;
+use crate::trees::histogram::GradientPair;
 
 use super::columns::find_bin;
 
@@ -15,7 +15,7 @@ pub struct SparseCell {
     /// The class of the rows.
     pub class: u32,
     /// The sums of their quantized gradients and Hessians.
-    pub sums: Pair,
+    pub sums: GradientPair,
 }
 
 impl SparseCell {
@@ -45,7 +45,7 @@ impl SparseCell {
 pub struct SparseHistogram {
     rows: u64,
     /// The sums of all rows of each class.
-    totals: Vec<Pair>,
+    totals: Vec<GradientPair>,
     cells: Vec<SparseCell>,
     /// The number of cells that subtraction has emptied and that are not removed yet.
     #[serde(skip)]
@@ -53,12 +53,12 @@ pub struct SparseHistogram {
 }
 
 /// Adds one pair of sums to another.
-pub fn add_pair(sums: &mut Pair, more: Pair) {
+pub fn add_pair(sums: &mut GradientPair, more: GradientPair) {
     *sums = [sums[0] + more[0], sums[1] + more[1]];
 }
 
 /// Returns the negated sums.
-pub fn negate_pair(sums: Pair) -> Pair {
+pub fn negate_pair(sums: GradientPair) -> GradientPair {
     [-sums[0], -sums[1]]
 }
 
@@ -87,7 +87,7 @@ fn gallop(cells: &[SparseCell], key: u64) -> usize {
 
 impl SparseHistogram {
     /// Creates a histogram from cells in ascending order, which may repeat.
-    pub fn new(rows: u64, totals: Vec<Pair>, mut cells: Vec<SparseCell>) -> Self {
+    pub fn new(rows: u64, totals: Vec<GradientPair>, mut cells: Vec<SparseCell>) -> Self {
         coalesce(&mut cells);
         Self { rows, totals, cells, emptied: 0 }
     }
@@ -98,7 +98,7 @@ impl SparseHistogram {
     }
 
     /// Returns the sums of all rows of each class.
-    pub fn totals(&self) -> &[Pair] {
+    pub fn totals(&self) -> &[GradientPair] {
         &self.totals
     }
 
@@ -115,7 +115,7 @@ impl SparseHistogram {
 
     /// Calls `visit` with the bin, class and weight of each cell of a column that has a positive weight, including the
     /// zero bin.
-    pub fn for_each_weight(&self, bins: &Bins, column: u32, mut visit: impl FnMut(u8, u32, u64)) {
+    pub fn for_each_weight(&self, bins: &BinMappers, column: u32, mut visit: impl FnMut(u8, u32, u64)) {
         let mut rest: Vec<i64> = self.totals.iter().map(|total| total[1]).collect();
         for cell in self.column(column).iter().filter(|cell| cell.sums[1] > 0) {
             rest[cell.class as usize] -= cell.sums[1];
@@ -154,10 +154,10 @@ impl SparseHistogram {
         let (mut at, mut absent) = (0, Vec::new());
         for cell in &part.cells {
             at += gallop(&self.cells[at..], cell.key());
-            match self.cells.get_mut(at).filter(|own| own.key() == cell.key()) {
-                Some(own) => {
-                    add_pair(&mut own.sums, negate_pair(cell.sums));
-                    self.emptied += usize::from(own.is_zero());
+            match self.cells.get_mut(at).filter(|existing| existing.key() == cell.key()) {
+                Some(existing) => {
+                    add_pair(&mut existing.sums, negate_pair(cell.sums));
+                    self.emptied += usize::from(existing.is_zero());
                 }
                 // The cell was removed from this histogram because its gradients canceled out and its Hessians were
                 // zero.
@@ -176,7 +176,7 @@ impl SparseHistogram {
 mod tests {
     use super::*;
 
-    fn histogram(rows: &[(u32, Pair)]) -> SparseHistogram {
+    fn histogram(rows: &[(u32, GradientPair)]) -> SparseHistogram {
         let mut total = [0; 2];
         rows.iter().for_each(|(_, sums)| add_pair(&mut total, *sums));
         let cells = rows.iter().map(|&(id, sums)| SparseCell { id, class: 0, sums }).collect();
@@ -190,7 +190,7 @@ mod tests {
         all.merge(histogram(&part));
         assert_eq!(all.cells().len(), 3);
         all.subtract(&histogram(&part));
-        let cells: Vec<(u32, Pair)> = all.cells().iter().map(|cell| (cell.id, cell.sums)).collect();
+        let cells: Vec<(u32, GradientPair)> = all.cells().iter().map(|cell| (cell.id, cell.sums)).collect();
         assert_eq!(cells, [(1, [2, 2]), (3, [-5, 0]), (700, [4, 1])]);
         assert_eq!((all.rows(), all.totals()), (3, &[[1, 3]][..]));
     }

@@ -1,10 +1,10 @@
 //! The binned entries of a shard, stored by column for partitions and large nodes, and by row for small nodes.
 
-use crate::kernels::{Design, Level};
-use crate::trees::bins::Bins;
-use crate::trees::grown::Split;
-use crate::trees::histogram::{Pair, unpack};
-use crate::trees::partition::{Cut, Partition};
+use crate::kernels::{DesignMatrix, SimdLevel};
+use crate::trees::binned_tree::BinnedSplit;
+use crate::trees::bins::BinMappers;
+use crate::trees::histogram::{GradientPair, unpack};
+use crate::trees::partition::{PartitionSplit, RowPartition};
 
 use super::columns::{SparseColumns, find_bin};
 use super::histogram::{SparseCell, SparseHistogram, add_pair};
@@ -32,7 +32,7 @@ fn row_of(entry: u64) -> usize {
 
 impl SparseBins {
     /// Bins the rows of a design matrix.
-    pub fn new(design: &Design<'_>, bins: &Bins, columns: &SparseColumns) -> Self {
+    pub fn new(design: &DesignMatrix<'_>, bins: &BinMappers, columns: &SparseColumns) -> Self {
         let mut entries = Vec::new();
         for row in 0..design.rows {
             design.for_each_entry(row, |slot, value| {
@@ -80,7 +80,7 @@ impl SparseBins {
     }
 
     /// Applies splits to a partition. Only one column is expanded at a time.
-    pub fn apply_splits(&self, level: Level, bins: &Bins, splits: &[Split], partition: &mut Partition) {
+    pub fn apply_splits(&self, level: SimdLevel, bins: &BinMappers, splits: &[BinnedSplit], partition: &mut RowPartition) {
         let mut column = Vec::new();
         for split in splits {
             let (feature, id) = (&bins.features[split.feature as usize], u64::from(split.feature));
@@ -90,8 +90,9 @@ impl SparseBins {
             for &entry in self.by_column[first..].iter().take_while(|entry| **entry >> 24 == id) {
                 column[row_of(entry)] = cell_id(entry) as u8;
             }
-            let cut = Cut { node: split.node as usize, column: &column, rule: split.rule, missing: feature.missing() };
-            partition.grow(level, &[cut]);
+            let partition_split =
+                PartitionSplit { node: split.node as usize, column: &column, rule: split.rule, missing: feature.missing_bin() };
+            partition.apply_splits(level, &[partition_split]);
         }
     }
 
@@ -104,7 +105,7 @@ impl SparseBins {
         classes: usize,
         class_of: impl Fn(usize) -> u32,
     ) -> SparseHistogram {
-        let mut totals: Vec<Pair> = vec![[0; 2]; classes];
+        let mut totals: Vec<GradientPair> = vec![[0; 2]; classes];
         let mut entries = 0;
         for &row in rows {
             add_pair(&mut totals[class_of(usize::from(row)) as usize], unpack(pairs[usize::from(row)]));
@@ -131,7 +132,7 @@ impl SparseBins {
             selected[row] = selected[row].wrapping_add(pairs[row]);
         }
         let (mut cells, mut present) = (Vec::new(), Vec::new());
-        let mut sums: Vec<Option<Pair>> = vec![None; classes];
+        let mut sums: Vec<Option<GradientPair>> = vec![None; classes];
         for entries in self.by_column.chunk_by(|a, b| cell_id(*a) == cell_id(*b)) {
             for row in entries.iter().map(|&entry| row_of(entry)).filter(|&row| selected[row] != 0) {
                 let class = class_of(row);

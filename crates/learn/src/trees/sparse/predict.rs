@@ -3,12 +3,12 @@
 
 use std::ops::Range;
 
-use crate::kernels::{Design, LANES};
-use crate::model::Score;
-use crate::shard::{EncodedShard, Schema};
+use crate::kernels::{DesignMatrix, LANES};
+use crate::model::ModelScorer;
+use crate::shard::{EncodedSchema, EncodedShard};
 use crate::trees::model::TreeModel;
-use crate::trees::objective::Link;
-use crate::trees::tree::Tree;
+use crate::trees::objective::LinkFunction;
+use crate::trees::tree::DecisionTree;
 
 /// A split, with its children numbered as in [`DecisionTree`].
 struct SplitNode {
@@ -22,9 +22,9 @@ struct SplitNode {
 
 /// The trees of a model, laid out for traversal.
 pub(in crate::trees) struct SparseScorer {
-    schema: Schema,
+    schema: EncodedSchema,
     base: Vec<f64>,
-    link: Link,
+    link: LinkFunction,
     /// The feature indices that any split uses, in ascending order.
     slots: Vec<u32>,
     /// The splits and the leaf values of each tree.
@@ -33,12 +33,12 @@ pub(in crate::trees) struct SparseScorer {
 
 impl SparseScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
-    pub fn new(model: &TreeModel, schema: &Schema, trees: usize) -> Self {
+    pub fn new(model: &TreeModel, schema: &EncodedSchema, trees: usize) -> Self {
         let trees = &model.trees[..trees.min(model.trees.len())];
         let mut slots: Vec<u32> = trees.iter().flat_map(|tree| tree.feature.iter().copied()).collect();
         slots.sort_unstable();
         slots.dedup();
-        let convert = |tree: &Tree| {
+        let convert = |tree: &DecisionTree| {
             let node = |split: usize| SplitNode {
                 threshold: tree.threshold[split],
                 column: slots.partition_point(|slot| *slot < tree.feature[split]) as u32,
@@ -60,7 +60,8 @@ impl SparseScorer {
 
     /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the trees in order.
     fn traverse(&self, shard: &EncodedShard, rows: Range<usize>, mut visit: impl FnMut(usize, usize, usize)) {
-        let design = Design::new(&self.schema, shard, rows).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
+        let design = DesignMatrix::new(&self.schema, shard, rows)
+            .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let (mut block, mut filled) = (vec![[0.0_f32; LANES]; self.slots.len()], Vec::new());
         for first in (0..design.rows).step_by(LANES) {
             let lanes = LANES.min(design.rows - first);
@@ -90,7 +91,7 @@ impl SparseScorer {
     }
 }
 
-impl Score for SparseScorer {
+impl ModelScorer for SparseScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
         let outputs = self.base.len();

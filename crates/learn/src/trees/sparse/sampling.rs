@@ -3,8 +3,8 @@
 //! A sample is a prefix of a pseudorandom permutation. The permutation can be evaluated in both directions, so a large
 //! node can list its few sampled features, and a small node can test its few stored features, with the same result.
 
-use crate::philox::Stream;
-use crate::trees::params::Settings;
+use crate::philox::RandomStream;
+use crate::trees::params::TreeSettings;
 
 const FEISTEL_ROUNDS: usize = 6;
 
@@ -16,7 +16,7 @@ struct Permutation {
 }
 
 impl Permutation {
-    fn new(size: u32, stream: Stream) -> Self {
+    fn new(size: u32, stream: RandomStream) -> Self {
         // Halves of fewer than three bits give a visibly uneven distribution.
         let half_bits = (u32::BITS - size.leading_zeros()).div_ceil(2).max(3);
         Self { size, half_bits, keys: std::array::from_fn(|round| stream.bits(round as u128)) }
@@ -54,8 +54,8 @@ struct Subset {
 }
 
 impl Subset {
-    fn new(size: u32, share: f64, stream: Stream) -> Self {
-        let count = ((f64::from(size) * share + 0.5) as u32).max(1).min(size);
+    fn new(size: u32, fraction: f64, stream: RandomStream) -> Self {
+        let count = ((f64::from(size) * fraction + 0.5) as u32).max(1).min(size);
         Self { count, order: (count < size).then(|| Permutation::new(size, stream)) }
     }
 
@@ -69,17 +69,19 @@ impl Subset {
 }
 
 /// The features that a node samples from those of its tree.
-pub(super) struct SlotSample {
+pub(super) struct SparseFeatureSample {
     tree: Subset,
     node: Subset,
 }
 
-impl SlotSample {
-    pub fn new(settings: &Settings, width: u32, tree: u32, node: u32) -> Self {
-        let stream = |purpose: &str, draw: u32| Stream::new(settings.seed, purpose, settings.drawn(tree), u64::from(draw));
-        let of_tree = Subset::new(width, settings.colsample_bytree, stream("columns of a tree", 0));
-        let of_node = Subset::new(of_tree.count, settings.colsample_bynode, stream("columns of a node", node));
-        Self { tree: of_tree, node: of_node }
+impl SparseFeatureSample {
+    pub fn new(settings: &TreeSettings, width: u32, tree: u32, node: u32) -> Self {
+        let stream = |purpose: &str, index: u32| {
+            RandomStream::new(settings.seed, purpose, settings.tree_seed_index(tree), u64::from(index))
+        };
+        let tree_subset = Subset::new(width, settings.colsample_bytree, stream("columns of a tree", 0));
+        let node_subset = Subset::new(tree_subset.count, settings.colsample_bynode, stream("columns of a node", node));
+        Self { tree: tree_subset, node: node_subset }
     }
 
     /// Returns the number of sampled features.
@@ -107,14 +109,14 @@ mod tests {
     #[test]
     fn permutations_are_invertible_and_uniform() {
         for size in [1, 2, 63, 64, 65, 1_000] {
-            let permutation = Permutation::new(size, Stream::new(1, "test", 0, 0));
+            let permutation = Permutation::new(size, RandomStream::new(1, "test", 0, 0));
             for value in 0..size {
                 assert!(permutation.forward(value) < size);
                 assert_eq!(permutation.inverse(permutation.forward(value)), value);
             }
         }
         let mut first = [0_u32; 10];
-        (0..5_000).for_each(|draw| first[Permutation::new(10, Stream::new(1, "test", 0, draw)).inverse(0) as usize] += 1);
+        (0..5_000).for_each(|draw| first[Permutation::new(10, RandomStream::new(1, "test", 0, draw)).inverse(0) as usize] += 1);
         // The standard deviation of each count is 21.
         assert!(first.iter().all(|count| count.abs_diff(500) < 110), "{first:?}");
     }

@@ -6,44 +6,44 @@ use arrow::array::ArrayRef;
 use datafusion::common::cast::as_large_binary_array;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
-use sheaf_learn::kernels::Level;
+use sheaf_learn::kernels::SimdLevel;
 
-use super::damaged;
-use super::rows::Rows;
-use super::statistic::{Evaluate, Held, Make};
+use super::corrupt_state_error;
+use super::rows::AggregateInput;
+use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `Accumulator` for a statistic.
-pub(super) struct NewAccumulator;
+pub(super) struct ExactAccumulatorFactory;
 
-impl Make for NewAccumulator {
-    type Made = Box<dyn Accumulator>;
+impl AccumulatorFactory for ExactAccumulatorFactory {
+    type Output = Box<dyn Accumulator>;
 
-    fn one<S: Held<1>>(self, evaluate: Evaluate<S>) -> Self::Made {
-        Box::new(Whole { sums: S::default(), level: Level::detect(), evaluate })
+    fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
+        Box::new(ExactAccumulator { sums: S::default(), level: SimdLevel::detect(), evaluate })
     }
 
-    fn two<S: Held<2>>(self, evaluate: Evaluate<S>) -> Self::Made {
-        Box::new(Whole { sums: S::default(), level: Level::detect(), evaluate })
+    fn binary<S: AccumulatorSums<2>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
+        Box::new(ExactAccumulator { sums: S::default(), level: SimdLevel::detect(), evaluate })
     }
 }
 
 /// Accumulates exact sums over rows of `C` columns.
 #[derive(Debug)]
-struct Whole<S, const C: usize> {
+struct ExactAccumulator<S, const C: usize> {
     sums: S,
-    level: Level,
-    evaluate: Evaluate<S>,
+    level: SimdLevel,
+    evaluate: FinalizeFn<S>,
 }
 
-impl<S: Held<C>, const C: usize> Accumulator for Whole<S, C> {
+impl<S: AccumulatorSums<C>, const C: usize> Accumulator for ExactAccumulator<S, C> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let columns = Rows::<C>::new(values, None)?.columns();
+        let columns = AggregateInput::<C>::new(values, None)?.columns();
         self.sums.add_columns(self.level, columns.each_ref().map(|c| &**c));
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        Rows::<C>::new(values, None)?.for_each(|_, row| {
+        AggregateInput::<C>::new(values, None)?.for_each(|_, row| {
             self.sums.retract(row);
         });
         Ok(())
@@ -65,12 +65,12 @@ impl<S: Held<C>, const C: usize> Accumulator for Whole<S, C> {
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         for state in as_large_binary_array(&states[0])?.iter().flatten() {
-            self.sums.merge_bytes(state).map_err(damaged)?;
+            self.sums.merge_bytes(state).map_err(corrupt_state_error)?;
         }
         Ok(())
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.sums.heap()
+        size_of_val(self) + self.sums.heap_bytes()
     }
 }

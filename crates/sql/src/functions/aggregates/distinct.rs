@@ -9,37 +9,37 @@ use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{HashMap, Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
 
-use super::rows::Rows;
-use super::statistic::{Evaluate, Held, Make};
+use super::rows::AggregateInput;
+use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `DISTINCT` accumulator for a statistic, or `None` if the statistic takes two columns.
-pub(super) struct NewDistinct;
+pub(super) struct DistinctAccumulatorFactory;
 
-impl Make for NewDistinct {
-    type Made = Option<Box<dyn Accumulator>>;
+impl AccumulatorFactory for DistinctAccumulatorFactory {
+    type Output = Option<Box<dyn Accumulator>>;
 
-    fn one<S: Held<1>>(self, evaluate: Evaluate<S>) -> Self::Made {
-        Some(Box::new(Distinct { counts: HashMap::default(), sums: S::default(), evaluate }))
+    fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
+        Some(Box::new(DistinctAccumulator { counts: HashMap::default(), sums: S::default(), evaluate }))
     }
 
-    fn two<S: Held<2>>(self, _: Evaluate<S>) -> Self::Made {
+    fn binary<S: AccumulatorSums<2>>(self, _: FinalizeFn<S>) -> Self::Output {
         None
     }
 }
 
 #[derive(Debug)]
-struct Distinct<S> {
+struct DistinctAccumulator<S> {
     /// The number of rows per value, keyed by its bit pattern. A value is retracted when its last row leaves the window
     /// frame.
     counts: HashMap<u64, u64>,
     sums: S,
-    evaluate: Evaluate<S>,
+    evaluate: FinalizeFn<S>,
 }
 
-impl<S: Held<1>> Distinct<S> {
+impl<S: AccumulatorSums<1>> DistinctAccumulator<S> {
     fn add(&mut self, arrays: &[ArrayRef]) -> Result<()> {
-        Rows::<1>::new(arrays, None)?.for_each(|_, [x]| {
-            let x = representative(x);
+        AggregateInput::<1>::new(arrays, None)?.for_each(|_, [x]| {
+            let x = canonicalize(x);
             let count = self.counts.entry(x.to_bits()).or_insert(0);
             if *count == 0 {
                 self.sums.add([x]);
@@ -51,7 +51,7 @@ impl<S: Held<1>> Distinct<S> {
 }
 
 /// Maps every NaN to one canonical NaN and `-0.0` to `0.0`.
-fn representative(x: f64) -> f64 {
+fn canonicalize(x: f64) -> f64 {
     if x.is_nan() {
         f64::NAN
     } else if x == 0.0 {
@@ -61,14 +61,14 @@ fn representative(x: f64) -> f64 {
     }
 }
 
-impl<S: Held<1>> Accumulator for Distinct<S> {
+impl<S: AccumulatorSums<1>> Accumulator for DistinctAccumulator<S> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         self.add(values)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        Rows::<1>::new(values, None)?.for_each(|_, [x]| {
-            let x = representative(x);
+        AggregateInput::<1>::new(values, None)?.for_each(|_, [x]| {
+            let x = canonicalize(x);
             if let Some(count) = self.counts.get_mut(&x.to_bits()) {
                 *count -= 1;
                 if *count == 0 {
@@ -100,6 +100,6 @@ impl<S: Held<1>> Accumulator for Distinct<S> {
 
     fn size(&self) -> usize {
         // The hash map uses one entry and one control byte per bucket.
-        size_of_val(self) + self.counts.capacity() * (size_of::<(u64, u64)>() + 1) + self.sums.heap()
+        size_of_val(self) + self.counts.capacity() * (size_of::<(u64, u64)>() + 1) + self.sums.heap_bytes()
     }
 }

@@ -7,42 +7,42 @@ use datafusion::common::Result;
 use datafusion::common::cast::as_large_binary_array;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 
-use super::damaged;
-use super::rows::Rows;
-use super::statistic::{Evaluate, Held, Make};
+use super::corrupt_state_error;
+use super::rows::AggregateInput;
+use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `GroupsAccumulator` for a statistic.
-pub(super) struct NewGroups;
+pub(super) struct GroupsAccumulatorFactory;
 
-impl Make for NewGroups {
-    type Made = Box<dyn GroupsAccumulator>;
+impl AccumulatorFactory for GroupsAccumulatorFactory {
+    type Output = Box<dyn GroupsAccumulator>;
 
-    fn one<S: Held<1>>(self, evaluate: Evaluate<S>) -> Self::Made {
-        Box::new(Groups { sums: Vec::new(), heap: 0, evaluate })
+    fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
+        Box::new(ExactGroupsAccumulator { sums: Vec::new(), heap_bytes: 0, evaluate })
     }
 
-    fn two<S: Held<2>>(self, evaluate: Evaluate<S>) -> Self::Made {
-        Box::new(Groups { sums: Vec::new(), heap: 0, evaluate })
+    fn binary<S: AccumulatorSums<2>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
+        Box::new(ExactGroupsAccumulator { sums: Vec::new(), heap_bytes: 0, evaluate })
     }
 }
 
 /// Accumulates exact sums per group over rows of `C` columns.
-struct Groups<S, const C: usize> {
+struct ExactGroupsAccumulator<S, const C: usize> {
     sums: Vec<S>,
     /// The total heap memory used by `sums`, in bytes.
-    heap: usize,
-    evaluate: Evaluate<S>,
+    heap_bytes: usize,
+    evaluate: FinalizeFn<S>,
 }
 
-impl<S: Held<C>, const C: usize> Groups<S, C> {
+impl<S: AccumulatorSums<C>, const C: usize> ExactGroupsAccumulator<S, C> {
     fn take(&mut self, emit: EmitTo) -> Vec<S> {
         let taken = emit.take_needed(&mut self.sums);
-        self.heap -= taken.iter().map(S::heap).sum::<usize>();
+        self.heap_bytes -= taken.iter().map(S::heap_bytes).sum::<usize>();
         taken
     }
 }
 
-impl<S: Held<C>, const C: usize> GroupsAccumulator for Groups<S, C> {
+impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAccumulator<S, C> {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -52,8 +52,8 @@ impl<S: Held<C>, const C: usize> GroupsAccumulator for Groups<S, C> {
     ) -> Result<()> {
         self.sums.resize_with(total_num_groups, S::default);
         let (sums, mut heap) = (self.sums.as_mut_slice(), 0);
-        Rows::<C>::new(values, filter)?.for_each(|i, row| heap += sums[group_indices[i]].add(row));
-        self.heap += heap;
+        AggregateInput::<C>::new(values, filter)?.for_each(|i, row| heap += sums[group_indices[i]].add(row));
+        self.heap_bytes += heap;
         Ok(())
     }
 
@@ -61,7 +61,7 @@ impl<S: Held<C>, const C: usize> GroupsAccumulator for Groups<S, C> {
         self.sums.resize_with(total_num_groups, S::default);
         for (state, group) in as_large_binary_array(&values[0])?.iter().zip(group_indices) {
             if let Some(state) = state {
-                self.heap += self.sums[*group].merge_bytes(state).map_err(damaged)?;
+                self.heap_bytes += self.sums[*group].merge_bytes(state).map_err(corrupt_state_error)?;
             }
         }
         Ok(())
@@ -74,28 +74,28 @@ impl<S: Held<C>, const C: usize> GroupsAccumulator for Groups<S, C> {
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
         let sums = self.take(emit_to);
-        Ok(vec![written(sums.len(), sums.into_iter())])
+        Ok(vec![serialize_states(sums.len(), sums.into_iter())])
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let rows = Rows::<C>::new(values, filter)?;
+        let rows = AggregateInput::<C>::new(values, filter)?;
         let sums = (0..rows.len()).map(|i| {
             let mut sums = S::default();
-            if rows.counts(i) {
+            if rows.is_selected(i) {
                 sums.add(rows.row(i));
             }
             sums
         });
-        Ok(vec![written(rows.len(), sums)])
+        Ok(vec![serialize_states(rows.len(), sums)])
     }
 
     fn size(&self) -> usize {
-        self.sums.capacity() * size_of::<S>() + self.heap
+        self.sums.capacity() * size_of::<S>() + self.heap_bytes
     }
 }
 
 /// Serializes `sums` into a partial state column.
-fn written<S: Held<C>, const C: usize>(length: usize, sums: impl Iterator<Item = S>) -> ArrayRef {
+fn serialize_states<S: AccumulatorSums<C>, const C: usize>(length: usize, sums: impl Iterator<Item = S>) -> ArrayRef {
     let mut states = LargeBinaryBuilder::with_capacity(length, length * 16);
     let mut bytes = Vec::new();
     for sums in sums {

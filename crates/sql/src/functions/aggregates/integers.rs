@@ -10,27 +10,26 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue, exec_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
-
-use crate::batches::cast_strict;
+use sheaf_formats::batches::cast_strict;
 
 /// The decimal type that inputs are cast to. It holds every signed and unsigned 64-bit integer.
-const TERM: DataType = DataType::Decimal128(20, 0);
-const TOTAL: DataType = DataType::Decimal128(38, 0);
+const INPUT_TYPE: DataType = DataType::Decimal128(20, 0);
+const SUM_TYPE: DataType = DataType::Decimal128(38, 0);
 
 /// Returns whether all arguments are integers.
-pub(super) fn integers(arguments: &[FieldRef]) -> bool {
+pub(super) fn all_integers(arguments: &[FieldRef]) -> bool {
     arguments.iter().all(|argument| argument.data_type().is_integer())
 }
 
-fn as_terms(arguments: &[FieldRef]) -> Vec<FieldRef> {
-    arguments.iter().map(|argument| Arc::new(argument.as_ref().clone().with_data_type(TERM))).collect()
+fn to_decimal_fields(arguments: &[FieldRef]) -> Vec<FieldRef> {
+    arguments.iter().map(|argument| Arc::new(argument.as_ref().clone().with_data_type(INPUT_TYPE))).collect()
 }
 
 /// Calls `make` with the argument and return types changed to decimals. Returns its result and the original return
 /// type.
 fn over_decimals<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
-    let (to, fields) = (args.return_field.data_type().clone(), as_terms(args.expr_fields));
-    let return_field = Arc::new(Field::new(args.return_field.name(), TOTAL, true));
+    let (to, fields) = (args.return_field.data_type().clone(), to_decimal_fields(args.expr_fields));
+    let return_field = Arc::new(Field::new(args.return_field.name(), SUM_TYPE, true));
     Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, to))
 }
 
@@ -40,52 +39,54 @@ pub(super) fn accumulator(
     make: impl FnOnce(AccumulatorArgs) -> Result<Box<dyn Accumulator>>,
 ) -> Result<Box<dyn Accumulator>> {
     let (sums, to) = over_decimals(args, make)?;
-    Ok(Box::new(Integers { sums, to }))
+    Ok(Box::new(CheckedIntegerSum { sums, result_type: to }))
 }
 
 /// Returns an overflow-checked `GroupsAccumulator`. See [`accumulator`].
-pub(super) fn groups(own: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-    let (sums, to) = over_decimals(args, |args| own.create_groups_accumulator(args))?;
-    Ok(Box::new(Integers { sums, to }))
+pub(super) fn groups_accumulator(builtin: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+    let (sums, to) = over_decimals(args, |args| builtin.create_groups_accumulator(args))?;
+    Ok(Box::new(CheckedIntegerSum { sums, result_type: to }))
 }
 
 /// Returns the fields of the partial state.
-pub(super) fn state_fields(own: &AggregateUDF, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-    let fields = as_terms(args.input_fields);
-    own.state_fields(StateFieldsArgs {
-        return_field: Arc::new(Field::new(args.return_field.name(), TOTAL, true)),
+pub(super) fn state_fields(builtin: &AggregateUDF, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+    let fields = to_decimal_fields(args.input_fields);
+    builtin.state_fields(StateFieldsArgs {
+        return_field: Arc::new(Field::new(args.return_field.name(), SUM_TYPE, true)),
         input_fields: &fields,
         ..args
     })
 }
 
 #[derive(Debug)]
-struct Integers<S> {
+struct CheckedIntegerSum<S> {
     sums: S,
     /// The integer type of the result.
-    to: DataType,
+    result_type: DataType,
 }
 
-impl<S> Integers<S> {
-    fn whole(&self, sums: &ArrayRef) -> Result<ArrayRef> {
-        match cast_strict(sums, &self.to) {
+impl<S> CheckedIntegerSum<S> {
+    fn cast_to_result_type(&self, sums: &ArrayRef) -> Result<ArrayRef> {
+        match cast_strict(sums, &self.result_type) {
             Ok(sums) => Ok(sums),
-            Err(_) => exec_err!("overflow: the sum is out of range for type {}; use sum(CAST(… AS DECIMAL(38, 0)))", self.to),
+            Err(_) => {
+                exec_err!("overflow: the sum is out of range for type {}; use sum(CAST(… AS DECIMAL(38, 0)))", self.result_type)
+            }
         }
     }
 }
 
-fn terms(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
-    values.iter().map(|values| cast_strict(values, &TERM)).collect()
+fn cast_to_decimals(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
+    values.iter().map(|values| cast_strict(values, &INPUT_TYPE)).collect()
 }
 
-impl Accumulator for Integers<Box<dyn Accumulator>> {
+impl Accumulator for CheckedIntegerSum<Box<dyn Accumulator>> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.sums.update_batch(&terms(values)?)
+        self.sums.update_batch(&cast_to_decimals(values)?)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.sums.retract_batch(&terms(values)?)
+        self.sums.retract_batch(&cast_to_decimals(values)?)
     }
 
     fn supports_retract_batch(&self) -> bool {
@@ -94,7 +95,7 @@ impl Accumulator for Integers<Box<dyn Accumulator>> {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let sum = self.sums.evaluate()?.to_array()?;
-        ScalarValue::try_from_array(&self.whole(&sum)?, 0)
+        ScalarValue::try_from_array(&self.cast_to_result_type(&sum)?, 0)
     }
 
     fn size(&self) -> usize {
@@ -110,7 +111,7 @@ impl Accumulator for Integers<Box<dyn Accumulator>> {
     }
 }
 
-impl GroupsAccumulator for Integers<Box<dyn GroupsAccumulator>> {
+impl GroupsAccumulator for CheckedIntegerSum<Box<dyn GroupsAccumulator>> {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -118,12 +119,12 @@ impl GroupsAccumulator for Integers<Box<dyn GroupsAccumulator>> {
         filter: Option<&BooleanArray>,
         groups: usize,
     ) -> Result<()> {
-        self.sums.update_batch(&terms(values)?, group_indices, filter, groups)
+        self.sums.update_batch(&cast_to_decimals(values)?, group_indices, filter, groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let sums = self.sums.evaluate(emit_to)?;
-        self.whole(&sums)
+        self.cast_to_result_type(&sums)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -135,7 +136,7 @@ impl GroupsAccumulator for Integers<Box<dyn GroupsAccumulator>> {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.sums.convert_to_state(&terms(values)?, filter)
+        self.sums.convert_to_state(&cast_to_decimals(values)?, filter)
     }
 
     fn size(&self) -> usize {

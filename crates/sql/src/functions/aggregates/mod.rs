@@ -4,7 +4,7 @@
 //! [`sheaf_learn::reproducible`]. The result is the same for any row order, partitioning or merge order, and a window
 //! frame gives the same result as aggregating its rows directly.
 //!
-//! Integer sums use DataFusion's decimal accumulator to detect overflow ([`integers`]). Decimals, durations, intervals
+//! Integer sums use DataFusion's decimal accumulator to detect overflow ([`all_integers`]). Decimals, durations, intervals
 //! and `regr_count` use DataFusion's implementations, which are exact in any order.
 //!
 //! The partial state of a float aggregate is one `LargeBinary` column in a canonical, machine-independent encoding.
@@ -34,116 +34,119 @@ use datafusion::logical_expr::{
 };
 use sheaf_learn::reproducible::StateError;
 
-use accumulator::NewAccumulator;
-use distinct::NewDistinct;
-use groups::NewGroups;
-use integers::integers;
+use accumulator::ExactAccumulatorFactory;
+use distinct::DistinctAccumulatorFactory;
+use groups::GroupsAccumulatorFactory;
+use integers::all_integers;
 use sliding_distinct::SlidingDistinct;
-use statistic::Statistic;
+use statistic::AggregateStatistic;
 
 /// Returns the reproducible aggregates, each with the name and aliases of the built-in that it overrides.
 pub(crate) fn aggregates() -> Vec<Arc<AggregateUDF>> {
     let functions = [
-        (sum::sum_udaf(), Statistic::Sum),
-        (average::avg_udaf(), Statistic::Mean),
-        (variance::var_samp_udaf(), Statistic::Variance { sample: true }),
-        (variance::var_pop_udaf(), Statistic::Variance { sample: false }),
-        (stddev::stddev_udaf(), Statistic::Deviation { sample: true }),
-        (stddev::stddev_pop_udaf(), Statistic::Deviation { sample: false }),
-        (covariance::covar_samp_udaf(), Statistic::Covariance { sample: true }),
-        (covariance::covar_pop_udaf(), Statistic::Covariance { sample: false }),
-        (correlation::corr_udaf(), Statistic::Correlation),
-        (regr::regr_slope_udaf(), Statistic::Slope),
-        (regr::regr_intercept_udaf(), Statistic::Intercept),
-        (regr::regr_r2_udaf(), Statistic::Determination),
-        (regr::regr_avgx_udaf(), Statistic::MeanX),
-        (regr::regr_avgy_udaf(), Statistic::MeanY),
-        (regr::regr_sxx_udaf(), Statistic::SquaresX),
-        (regr::regr_syy_udaf(), Statistic::SquaresY),
-        (regr::regr_sxy_udaf(), Statistic::Products),
+        (sum::sum_udaf(), AggregateStatistic::Sum),
+        (average::avg_udaf(), AggregateStatistic::Mean),
+        (variance::var_samp_udaf(), AggregateStatistic::Variance { sample: true }),
+        (variance::var_pop_udaf(), AggregateStatistic::Variance { sample: false }),
+        (stddev::stddev_udaf(), AggregateStatistic::Deviation { sample: true }),
+        (stddev::stddev_pop_udaf(), AggregateStatistic::Deviation { sample: false }),
+        (covariance::covar_samp_udaf(), AggregateStatistic::Covariance { sample: true }),
+        (covariance::covar_pop_udaf(), AggregateStatistic::Covariance { sample: false }),
+        (correlation::corr_udaf(), AggregateStatistic::Correlation),
+        (regr::regr_slope_udaf(), AggregateStatistic::Slope),
+        (regr::regr_intercept_udaf(), AggregateStatistic::Intercept),
+        (regr::regr_r2_udaf(), AggregateStatistic::Determination),
+        (regr::regr_avgx_udaf(), AggregateStatistic::MeanX),
+        (regr::regr_avgy_udaf(), AggregateStatistic::MeanY),
+        (regr::regr_sxx_udaf(), AggregateStatistic::SquaresX),
+        (regr::regr_syy_udaf(), AggregateStatistic::SquaresY),
+        (regr::regr_sxy_udaf(), AggregateStatistic::Products),
     ];
-    functions.into_iter().map(|(own, statistic)| Arc::new(AggregateUDF::from(Reproducible { own, statistic }))).collect()
+    functions
+        .into_iter()
+        .map(|(builtin, statistic)| Arc::new(AggregateUDF::from(ReproducibleAggregate { builtin, statistic })))
+        .collect()
 }
 
 /// Wraps a DataFusion aggregate and replaces its floating-point arithmetic with exact sums.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Reproducible {
+struct ReproducibleAggregate {
     /// The DataFusion function, to which everything except floating-point arithmetic is delegated.
-    own: Arc<AggregateUDF>,
-    statistic: Statistic,
+    builtin: Arc<AggregateUDF>,
+    statistic: AggregateStatistic,
 }
 
 /// Returns whether all arguments are floats. DataFusion's signatures coerce every float type to `Float64`.
-fn floats(arguments: &[FieldRef]) -> bool {
+fn all_floats(arguments: &[FieldRef]) -> bool {
     arguments.iter().all(|a| *a.data_type() == DataType::Float64)
 }
 
-impl Reproducible {
+impl ReproducibleAggregate {
     /// Returns whether this is a `sum` of integers.
-    fn counts(&self, arguments: &[FieldRef]) -> bool {
-        self.statistic == Statistic::Sum && integers(arguments)
+    fn is_integer_sum(&self, arguments: &[FieldRef]) -> bool {
+        self.statistic == AggregateStatistic::Sum && all_integers(arguments)
     }
 }
 
 /// Converts an error from decoding a partial state into a DataFusion error.
-fn damaged(error: StateError) -> DataFusionError {
+fn corrupt_state_error(error: StateError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-impl AggregateUDFImpl for Reproducible {
+impl AggregateUDFImpl for ReproducibleAggregate {
     fn name(&self) -> &str {
-        self.own.name()
+        self.builtin.name()
     }
 
     fn aliases(&self) -> &[String] {
-        self.own.aliases()
+        self.builtin.aliases()
     }
 
     fn signature(&self) -> &Signature {
-        self.own.signature()
+        self.builtin.signature()
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        self.own.return_type(arguments)
+        self.builtin.return_type(arguments)
     }
 
     fn is_nullable(&self) -> bool {
-        self.own.is_nullable()
+        self.builtin.is_nullable()
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if self.counts(args.expr_fields) {
-            return integers::accumulator(args, |args| self.own.accumulator(args));
+        if self.is_integer_sum(args.expr_fields) {
+            return integers::accumulator(args, |args| self.builtin.accumulator(args));
         }
-        if !floats(args.expr_fields) {
-            return self.own.accumulator(args);
+        if !all_floats(args.expr_fields) {
+            return self.builtin.accumulator(args);
         }
         if !args.is_distinct {
-            return Ok(self.statistic.dispatch(NewAccumulator));
+            return Ok(self.statistic.dispatch(ExactAccumulatorFactory));
         }
-        match self.statistic.dispatch(NewDistinct) {
+        match self.statistic.dispatch(DistinctAccumulatorFactory) {
             Some(accumulator) => Ok(accumulator),
             None => not_impl_err!("{}(DISTINCT y, x) is not supported; select the distinct rows in a subquery", self.name()),
         }
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if args.is_distinct && !floats(args.expr_fields) {
+        if args.is_distinct && !all_floats(args.expr_fields) {
             let inner = self.create_sliding_accumulator(AccumulatorArgs { is_distinct: false, ..args })?;
             return Ok(Box::new(SlidingDistinct::new(inner)));
         }
-        if self.counts(args.expr_fields) {
-            return integers::accumulator(args, |args| self.own.create_sliding_accumulator(args));
+        if self.is_integer_sum(args.expr_fields) {
+            return integers::accumulator(args, |args| self.builtin.create_sliding_accumulator(args));
         }
-        if floats(args.expr_fields) { self.accumulator(args) } else { self.own.create_sliding_accumulator(args) }
+        if all_floats(args.expr_fields) { self.accumulator(args) } else { self.builtin.create_sliding_accumulator(args) }
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        if self.counts(args.input_fields) {
-            return integers::state_fields(&self.own, args);
+        if self.is_integer_sum(args.input_fields) {
+            return integers::state_fields(&self.builtin, args);
         }
-        if !floats(args.input_fields) {
-            return self.own.state_fields(args);
+        if !all_floats(args.input_fields) {
+            return self.builtin.state_fields(args);
         }
         let field = if args.is_distinct {
             let item = Field::new_list_field(DataType::Float64, true);
@@ -155,14 +158,18 @@ impl AggregateUDFImpl for Reproducible {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        if floats(args.expr_fields) { !args.is_distinct } else { self.own.groups_accumulator_supported(args) }
+        if all_floats(args.expr_fields) { !args.is_distinct } else { self.builtin.groups_accumulator_supported(args) }
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        if self.counts(args.expr_fields) {
-            return integers::groups(&self.own, args);
+        if self.is_integer_sum(args.expr_fields) {
+            return integers::groups_accumulator(&self.builtin, args);
         }
-        if floats(args.expr_fields) { Ok(self.statistic.dispatch(NewGroups)) } else { self.own.create_groups_accumulator(args) }
+        if all_floats(args.expr_fields) {
+            Ok(self.statistic.dispatch(GroupsAccumulatorFactory))
+        } else {
+            self.builtin.create_groups_accumulator(args)
+        }
     }
 
     /// None of these functions depends on row order, for any input type.
@@ -175,7 +182,7 @@ impl AggregateUDFImpl for Reproducible {
     }
 
     fn simplify(&self) -> Option<AggregateFunctionSimplification> {
-        self.own.simplify()
+        self.builtin.simplify()
     }
 
     /// Allows the rewrite `sum(x + c) = sum(x) + c * count(x)` for integers and decimals only. With floats it changes
@@ -190,30 +197,30 @@ impl AggregateUDFImpl for Reproducible {
     ) -> Result<Option<Expr>> {
         match literal {
             Expr::Literal(value, _) if !value.data_type().is_floating() => {
-                self.own.simplify_expr_op_literal(function, argument, operator, literal, argument_is_left)
+                self.builtin.simplify_expr_op_literal(function, argument, operator, literal, argument_is_left)
             }
             _ => Ok(None),
         }
     }
 
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
-        self.own.coerce_types(arguments)
+        self.builtin.coerce_types(arguments)
     }
 
     /// Ignores file statistics for floats, because it is unknown how the file's writer computed them.
     fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
-        if args.return_type.is_floating() { None } else { self.own.value_from_stats(args) }
+        if args.return_type.is_floating() { None } else { self.builtin.value_from_stats(args) }
     }
 
     fn default_value(&self, data_type: &DataType) -> Result<ScalarValue> {
-        self.own.default_value(data_type)
+        self.builtin.default_value(data_type)
     }
 
     fn supports_null_handling_clause(&self) -> bool {
-        self.own.supports_null_handling_clause()
+        self.builtin.supports_null_handling_clause()
     }
 
     fn documentation(&self) -> Option<&Documentation> {
-        self.own.documentation()
+        self.builtin.documentation()
     }
 }

@@ -8,13 +8,13 @@ use datafusion::common::cast::as_float64_array;
 use datafusion::common::{Result, internal_err};
 
 /// A batch of `C` float columns with a mask of the rows to aggregate.
-pub(super) struct Rows<'a, const C: usize> {
+pub(super) struct AggregateInput<'a, const C: usize> {
     columns: [&'a [f64]; C],
     /// The mask of selected rows, or `None` if all rows are selected.
-    counted: Option<NullBuffer>,
+    selected: Option<NullBuffer>,
 }
 
-impl<'a, const C: usize> Rows<'a, C> {
+impl<'a, const C: usize> AggregateInput<'a, C> {
     /// Selects the rows that have no null in any column and for which `filter` is true.
     ///
     /// # Errors
@@ -23,14 +23,14 @@ impl<'a, const C: usize> Rows<'a, C> {
         if arrays.len() != C {
             return internal_err!("aggregate expected {C} columns, got {}", arrays.len());
         }
-        let mut counted = filter.map(passed);
+        let mut selected = filter.map(filter_mask);
         let mut columns: [&[f64]; C] = [&[]; C];
         for (column, array) in columns.iter_mut().zip(arrays) {
             let array: &Float64Array = as_float64_array(array)?;
             *column = array.values();
-            counted = NullBuffer::union(counted.as_ref(), array.nulls());
+            selected = NullBuffer::union(selected.as_ref(), array.nulls());
         }
-        Ok(Self { columns, counted: counted.filter(|c| c.null_count() > 0) })
+        Ok(Self { columns, selected: selected.filter(|c| c.null_count() > 0) })
     }
 
     /// Returns the total number of rows, including those that are not selected.
@@ -46,20 +46,20 @@ impl<'a, const C: usize> Rows<'a, C> {
     /// Calls `call` with the index and values of each selected row.
     #[inline(always)]
     pub fn for_each(&self, mut call: impl FnMut(usize, [f64; C])) {
-        match &self.counted {
+        match &self.selected {
             None => (0..self.len()).for_each(|i| call(i, self.row(i))),
             Some(counted) => counted.valid_indices().for_each(|i| call(i, self.row(i))),
         }
     }
 
     /// Returns whether row `i` is selected.
-    pub fn counts(&self, i: usize) -> bool {
-        self.counted.as_ref().is_none_or(|c| c.is_valid(i))
+    pub fn is_selected(&self, i: usize) -> bool {
+        self.selected.as_ref().is_none_or(|c| c.is_valid(i))
     }
 
     /// Returns the columns, restricted to the selected rows.
     pub fn columns(&self) -> [Cow<'a, [f64]>; C] {
-        match &self.counted {
+        match &self.selected {
             None => self.columns.map(Cow::Borrowed),
             Some(counted) => self.columns.map(|c| Cow::Owned(counted.valid_indices().map(|i| c[i]).collect())),
         }
@@ -67,7 +67,7 @@ impl<'a, const C: usize> Rows<'a, C> {
 }
 
 /// Returns a mask of the rows where `filter` is true and not null.
-fn passed(filter: &BooleanArray) -> NullBuffer {
+fn filter_mask(filter: &BooleanArray) -> NullBuffer {
     NullBuffer::new(match filter.nulls() {
         None => filter.values().clone(),
         Some(nulls) => filter.values() & nulls.inner(),

@@ -2,11 +2,11 @@
 
 use std::fmt::Debug;
 
-use sheaf_learn::reproducible::{Fit, Of, Pair, Spread, Sums, Total};
+use sheaf_learn::reproducible::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};
 
 /// The statistic that an aggregate computes. Two-column statistics take their arguments in the order `(y, x)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Statistic {
+pub(super) enum AggregateStatistic {
     Sum,
     Mean,
     Variance { sample: bool },
@@ -24,48 +24,48 @@ pub(super) enum Statistic {
 }
 
 /// Computes the final result from the accumulated sums. `None` is SQL `NULL`.
-pub(super) type Evaluate<S> = fn(&S) -> Option<f64>;
+pub(super) type FinalizeFn<S> = fn(&S) -> Option<f64>;
 
 /// Exact sums that satisfy the trait bounds of a DataFusion accumulator.
-pub(super) trait Held<const C: usize>: Sums<C> + Debug + Send + Sync + 'static {}
+pub(super) trait AccumulatorSums<const C: usize>: ExactAggregate<C> + Debug + Send + Sync + 'static {}
 
-impl<const C: usize, S: Sums<C> + Debug + Send + Sync + 'static> Held<C> for S {}
+impl<const C: usize, S: ExactAggregate<C> + Debug + Send + Sync + 'static> AccumulatorSums<C> for S {}
 
 /// Creates an accumulator that is generic over the type of sums that a statistic needs.
-pub(super) trait Make {
+pub(super) trait AccumulatorFactory {
     /// The type of accumulator created.
-    type Made;
+    type Output;
     /// Creates an accumulator over one column.
-    fn one<S: Held<1>>(self, evaluate: Evaluate<S>) -> Self::Made;
+    fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output;
     /// Creates an accumulator over two columns, `y` and `x`.
-    fn two<S: Held<2>>(self, evaluate: Evaluate<S>) -> Self::Made;
+    fn binary<S: AccumulatorSums<2>>(self, evaluate: FinalizeFn<S>) -> Self::Output;
 }
 
 /// The column indices of `y` and `x` in a two-column aggregate.
 const Y: usize = 0;
 const X: usize = 1;
 
-impl Statistic {
+impl AggregateStatistic {
     /// Calls the factory with the type of sums and the finalizer for this statistic.
-    pub fn dispatch<M: Make>(self, make: M) -> M::Made {
+    pub fn dispatch<M: AccumulatorFactory>(self, factory: M) -> M::Output {
         match self {
-            Self::Sum => make.one(Total::sum),
-            Self::Mean => make.one(Total::mean),
-            Self::Variance { sample: true } => make.one(|s: &Spread| s.variance(true)),
-            Self::Variance { sample: false } => make.one(|s: &Spread| s.variance(false)),
-            Self::Deviation { sample: true } => make.one(|s: &Spread| s.deviation(true)),
-            Self::Deviation { sample: false } => make.one(|s: &Spread| s.deviation(false)),
-            Self::Covariance { sample: true } => make.two(|s: &Pair| s.covariance(true)),
-            Self::Covariance { sample: false } => make.two(|s: &Pair| s.covariance(false)),
-            Self::Correlation => make.two(Fit::correlation),
-            Self::Slope => make.two(Fit::slope),
-            Self::Intercept => make.two(Fit::intercept),
-            Self::Determination => make.two(Fit::determination),
-            Self::MeanX => make.two(|s: &Of<Total, X>| s.0.mean()),
-            Self::MeanY => make.two(|s: &Of<Total, Y>| s.0.mean()),
-            Self::SquaresX => make.two(|s: &Of<Spread, X>| s.0.squares()),
-            Self::SquaresY => make.two(|s: &Of<Spread, Y>| s.0.squares()),
-            Self::Products => make.two(Pair::products),
+            Self::Sum => factory.unary(SumState::sum),
+            Self::Mean => factory.unary(SumState::mean),
+            Self::Variance { sample: true } => factory.unary(|s: &VarianceState| s.variance(true)),
+            Self::Variance { sample: false } => factory.unary(|s: &VarianceState| s.variance(false)),
+            Self::Deviation { sample: true } => factory.unary(|s: &VarianceState| s.std_dev(true)),
+            Self::Deviation { sample: false } => factory.unary(|s: &VarianceState| s.std_dev(false)),
+            Self::Covariance { sample: true } => factory.binary(|s: &CovarianceState| s.covariance(true)),
+            Self::Covariance { sample: false } => factory.binary(|s: &CovarianceState| s.covariance(false)),
+            Self::Correlation => factory.binary(RegressionState::correlation),
+            Self::Slope => factory.binary(RegressionState::slope),
+            Self::Intercept => factory.binary(RegressionState::intercept),
+            Self::Determination => factory.binary(RegressionState::r_squared),
+            Self::MeanX => factory.binary(|s: &ProjectedState<SumState, X>| s.0.mean()),
+            Self::MeanY => factory.binary(|s: &ProjectedState<SumState, Y>| s.0.mean()),
+            Self::SquaresX => factory.binary(|s: &ProjectedState<VarianceState, X>| s.0.squares()),
+            Self::SquaresY => factory.binary(|s: &ProjectedState<VarianceState, Y>| s.0.squares()),
+            Self::Products => factory.binary(CovarianceState::products),
         }
     }
 }

@@ -5,19 +5,19 @@
 //! optimized and serialized with DataFusion's operators; [`substitute_operators`](super::substitute_operators())
 //! replaces them just before execution.
 //!
-//! There are two operators. `SlidingExec` streams over sorted input. `SweptExec` also replaces the sort below the
+//! There are two operators. `SlidingExec` streams over sorted input. `SortFreeWindowExec` also replaces the sort below the
 //! window when results are needed only for *marked* rows, that is, rows with a true flag column. Point-in-time features
 //! have this form.
 
-mod calls;
-mod entities;
+mod bucket_results;
+mod entity_partitions;
 mod frames;
-mod gathered;
-mod piles;
-mod spanned;
+mod incremental;
+mod input_buffer;
+mod key_interner;
+mod range_aggregates;
+mod sort_free;
 mod stream;
-mod sweep;
-mod swept;
 #[cfg(test)]
 mod tests;
 
@@ -37,37 +37,37 @@ use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, InputOrderMode, PlanProperties, ReplaceChildrenOptions,
 };
 
-use super::nullable::{BeyondExec, beyond_window};
 use crate::unary;
-use calls::Call;
-use frames::{Frame, Order};
+use crate::workarounds::reset_equivalence_properties::{ResetEquivalencesExec, corrected_window_properties};
+use frames::{RangeOrder, SlidingFrame};
+use incremental::WindowCall;
 
 /// Returns a vectorized replacement for `node` if it is a supported window operator.
-pub(super) fn slid(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
-    // `SlidingExec` reports correct properties, so remove the `BeyondExec` above it. Filters also expect it directly
+pub(super) fn substitute_sliding_window(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
+    // `SlidingExec` reports correct properties, so remove the `ResetEquivalencesExec` above it. Filters also expect it directly
     // below them.
     if let [input] = node.children()[..]
-        && node.is::<BeyondExec>()
+        && node.is::<ResetEquivalencesExec>()
         && input.is::<SlidingExec>()
     {
         return Some(Arc::clone(input));
     }
-    SlidingExec::of(node).map(|sliding| Arc::new(sliding) as _)
+    SlidingExec::try_from_plan(node).map(|sliding| Arc::new(sliding) as _)
 }
 
 /// Pushes a filter on a Boolean column into the [`SlidingExec`] below it, so that windows are computed only for the
 /// marked rows.
-pub(super) fn narrowed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+pub(super) fn restrict_window_to_marked_rows(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let Some(flag) = filter.predicate().downcast_ref::<Column>().map(Column::index) else { return Ok(None) };
     let mode = || ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
     let below = filter.input();
     let input = match below.downcast_ref::<ProjectionExec>() {
-        None => below.downcast_ref::<SlidingExec>().and_then(|sliding| sliding.only(flag)),
+        None => below.downcast_ref::<SlidingExec>().and_then(|sliding| sliding.restrict_to_marked(flag)),
         Some(projection) => {
             let flag = projection.expr()[flag].expr.downcast_ref::<Column>().map(Column::index);
             let sliding = projection.input().downcast_ref::<SlidingExec>();
-            let sliding = sliding.zip(flag).and_then(|(sliding, flag)| sliding.only(flag));
+            let sliding = sliding.zip(flag).and_then(|(sliding, flag)| sliding.restrict_to_marked(flag));
             sliding.map(|sliding| Arc::clone(below).replace_children(vec![sliding], mode())).transpose()?
         }
     };
@@ -76,16 +76,16 @@ pub(super) fn narrowed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn E
 
 /// The window functions that one operator computes.
 #[derive(Debug, Clone)]
-struct Windows {
+struct WindowSpec {
     /// The `PARTITION BY` expressions. The rows of a partition are contiguous in the input.
-    by: Vec<Arc<dyn PhysicalExpr>>,
+    partition_by: Vec<Arc<dyn PhysicalExpr>>,
     /// The `ORDER BY` column of `RANGE` frames.
-    order: Option<Order>,
+    order: Option<RangeOrder>,
     /// The distinct frames of the calls.
-    frames: Vec<Frame>,
-    calls: Vec<Call>,
+    frames: Vec<SlidingFrame>,
+    calls: Vec<WindowCall>,
     /// The index of the Boolean input column that marks the rows to compute, or `None` for all rows.
-    only: Option<usize>,
+    marker_column: Option<usize>,
 }
 
 /// A vectorized replacement for a DataFusion window operator.
@@ -94,43 +94,48 @@ struct SlidingExec {
     input: Arc<dyn ExecutionPlan>,
     /// The original window operator.
     planned: Arc<dyn ExecutionPlan>,
-    windows: Arc<Windows>,
+    windows: Arc<WindowSpec>,
     properties: Arc<PlanProperties>,
 }
 
 impl SlidingExec {
     /// Returns `None` if `planned` is not a window operator, or has an unsupported function or frame.
-    fn of(planned: &Arc<dyn ExecutionPlan>) -> Option<Self> {
+    fn try_from_plan(planned: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         let (calls, input) = match (planned.downcast_ref::<WindowAggExec>(), planned.downcast_ref::<BoundedWindowAggExec>()) {
             (Some(node), _) => (node.window_expr(), node.input()),
             (_, Some(node)) if node.input_order_mode == InputOrderMode::Sorted => (node.window_expr(), node.input()),
             _ => return None,
         };
-        let windows = Arc::new(Windows::of(calls, input)?);
-        Some(Self { input: Arc::clone(input), planned: Arc::clone(planned), windows, properties: beyond_window(planned).ok()? })
+        let windows = Arc::new(WindowSpec::from_window_exprs(calls, input)?);
+        Some(Self {
+            input: Arc::clone(input),
+            planned: Arc::clone(planned),
+            windows,
+            properties: corrected_window_properties(planned).ok()?,
+        })
     }
 
     /// Returns the original operator with a new input.
-    fn over(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn planned_with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
         Arc::clone(&self.planned).replace_children(vec![input], mode)
     }
 
     /// Returns an operator that computes only the rows marked by column `flag`, or `None` if that column is not
     /// Boolean.
-    fn only(&self, flag: usize) -> Option<Arc<dyn ExecutionPlan>> {
+    fn restrict_to_marked(&self, flag: usize) -> Option<Arc<dyn ExecutionPlan>> {
         let is_flag = self.input.schema().fields().get(flag).is_some_and(|field| *field.data_type() == DataType::Boolean);
-        is_flag.then(|| swept::swept(self.clone().marked(flag)))
+        is_flag.then(|| sort_free::fuse_with_sort(self.clone().with_marker_column(flag)))
     }
 
-    fn marked(self, flag: usize) -> Self {
-        Self { windows: Arc::new(Windows { only: Some(flag), ..self.windows.as_ref().clone() }), ..self }
+    fn with_marker_column(self, flag: usize) -> Self {
+        Self { windows: Arc::new(WindowSpec { marker_column: Some(flag), ..self.windows.as_ref().clone() }), ..self }
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        match Self::of(&self.over(input)?) {
-            Some(sliding) => Ok(match self.windows.only {
-                Some(flag) => sliding.marked(flag),
+        match Self::try_from_plan(&self.planned_with_input(input)?) {
+            Some(sliding) => Ok(match self.windows.marker_column {
+                Some(flag) => sliding.with_marker_column(flag),
                 None => sliding,
             }),
             None => internal_err!("the window operator is no longer supported after its input was replaced"),
@@ -138,23 +143,23 @@ impl SlidingExec {
     }
 }
 
-impl Windows {
-    fn of(calls: &[Arc<dyn WindowExpr>], input: &Arc<dyn ExecutionPlan>) -> Option<Self> {
+impl WindowSpec {
+    fn from_window_exprs(calls: &[Arc<dyn WindowExpr>], input: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         let (first, schema) = (calls.first()?, input.schema());
         let mut windows = Self {
-            by: first.partition_by().to_vec(),
-            order: Order::of(first.order_by(), &schema),
+            partition_by: first.partition_by().to_vec(),
+            order: RangeOrder::from_sort_exprs(first.order_by(), &schema),
             frames: Vec::new(),
             calls: Vec::new(),
-            only: None,
+            marker_column: None,
         };
         for call in calls {
-            let frame = Frame::of(call.get_window_frame(), windows.order.as_ref())?;
-            let at = windows.frames.iter().position(|known| *known == frame).unwrap_or(windows.frames.len());
+            let frame = SlidingFrame::from_window_frame(call.get_window_frame(), windows.order.as_ref())?;
+            let at = windows.frames.iter().position(|existing| *existing == frame).unwrap_or(windows.frames.len());
             if at == windows.frames.len() {
                 windows.frames.push(frame);
             }
-            windows.calls.push(Call::of(call.as_ref(), at, &schema)?);
+            windows.calls.push(WindowCall::from_window_expr(call.as_ref(), at, &schema)?);
         }
         Some(windows)
     }
@@ -180,6 +185,6 @@ impl ExecutionPlan for SlidingExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;
-        Ok(stream::over(input, Arc::clone(&self.windows), self.planned.schema()))
+        Ok(stream::sliding_window_stream(input, Arc::clone(&self.windows), self.planned.schema()))
     }
 }

@@ -15,72 +15,73 @@ use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::physical_plan::{ExecutionPlan, collect, collect_partitioned, displayable};
 use datafusion::prelude::{SessionConfig, SessionContext};
-use sheaf_job::file::{Overrides, Source, read};
+use sheaf_job::file::{JobOverrides, JobSource, read};
+use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
-use super::super::quick;
-use super::swept::CONSUMER;
+use super::super::substitute_operators;
+use super::sort_free::CONSUMER;
 use crate::session::create_session;
-use crate::sql::{TableShape, plan};
-use crate::stores::{StoreOptions, Stores};
+use crate::sql::{SqlTable, plan};
 
 /// Generates rows with skewed keys, nulls in every column, duplicate times, NaN and infinities.
-fn rows(count: usize) -> RecordBatch {
+fn random_rows(count: usize) -> RecordBatch {
     let mut state = 9u64;
-    let mut draw = |most: u64| {
+    let mut next_random = |bound: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % most
+        (state >> 33) % bound
     };
-    let drawn: Vec<[u64; 5]> = (0..count).map(|_| [draw(40), draw(30_000), draw(400), draw(50), draw(7)]).collect();
-    let floats = drawn.iter().map(|d| match d[3] {
+    let samples: Vec<[u64; 5]> =
+        (0..count).map(|_| [next_random(40), next_random(30_000), next_random(400), next_random(50), next_random(7)]).collect();
+    let floats = samples.iter().map(|d| match d[3] {
         0 => None,
         1 if d[2] < 20 => Some(f64::NAN),
         2 if d[2] < 20 => Some(f64::INFINITY),
         _ => Some(d[2] as f64 / 7.0 - 20.0),
     });
     let columns: [(&str, ArrayRef); 5] = [
-        ("k", Arc::new(drawn.iter().map(|d| (d[0] > 0).then(|| d[0].saturating_sub(25) as i64)).collect::<Int64Array>())),
+        ("k", Arc::new(samples.iter().map(|d| (d[0] > 0).then(|| d[0].saturating_sub(25) as i64)).collect::<Int64Array>())),
         (
             "t",
             Arc::new(
-                drawn.iter().map(|d| (d[4] > 0).then_some(d[1] as i64 * 600_000_000)).collect::<TimestampMicrosecondArray>(),
+                samples.iter().map(|d| (d[4] > 0).then_some(d[1] as i64 * 600_000_000)).collect::<TimestampMicrosecondArray>(),
             ),
         ),
         ("x", Arc::new(floats.collect::<Float64Array>())),
-        ("n", Arc::new(drawn.iter().map(|d| (d[3] > 3).then_some(d[2] as i64 - 150)).collect::<Int64Array>())),
-        ("s", Arc::new(drawn.iter().map(|d| (d[3] > 5).then(|| format!("s{}", d[2] % 90))).collect::<StringArray>())),
+        ("n", Arc::new(samples.iter().map(|d| (d[3] > 3).then_some(d[2] as i64 - 150)).collect::<Int64Array>())),
+        ("s", Arc::new(samples.iter().map(|d| (d[3] > 5).then(|| format!("s{}", d[2] % 90))).collect::<StringArray>())),
     ];
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, column)| (name, column, true))).unwrap()
 }
 
-fn session(batch: &RecordBatch) -> (SessionContext, TableShape) {
+fn session(batch: &RecordBatch) -> (SessionContext, SqlTable) {
     let pieces = (0..batch.num_rows()).step_by(700).map(|at| batch.slice(at, 700.min(batch.num_rows() - at))).collect();
     let table = Arc::new(MemTable::try_new(batch.schema(), vec![pieces]).unwrap());
-    let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
-    (session, TableShape { name: "t".into(), schema: batch.schema(), provider: Some(table) })
+    let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
+    (session, SqlTable { name: "t".into(), schema: batch.schema(), provider: Some(table) })
 }
 
 /// Returns DataFusion's result, the vectorized result, and whether the vectorized operator was used.
-async fn both(batch: &RecordBatch, calls: &str) -> (String, String, bool) {
-    asked(batch, &format!("SELECT *, {calls} FROM t")).await
+async fn compare_calls(batch: &RecordBatch, calls: &str) -> (String, String, bool) {
+    compare_query(batch, &format!("SELECT *, {calls} FROM t")).await
 }
 
-async fn asked(batch: &RecordBatch, sql: &str) -> (String, String, bool) {
+async fn compare_query(batch: &RecordBatch, sql: &str) -> (String, String, bool) {
     let (session, table) = session(batch);
     let query = plan(&session, &[table], &[], sql, &Default::default(), 0, "sql").await.unwrap();
-    let theirs = session.state().create_physical_plan(&query.plan).await.unwrap();
-    let ours = quick(Arc::clone(&theirs)).unwrap();
-    let taken = displayable(ours.as_ref()).indent(false).to_string().contains("SlidingExec");
-    let mut shown = Vec::new();
-    for plan in [theirs, ours] {
+    let original = session.state().create_physical_plan(&query.plan).await.unwrap();
+    let substituted = substitute_operators(Arc::clone(&original)).unwrap();
+    let is_substituted = displayable(substituted.as_ref()).indent(false).to_string().contains("SlidingExec");
+    let mut outputs = Vec::new();
+    for plan in [original, substituted] {
         let schema = plan.schema();
         let batches = collect(plan, session.task_ctx()).await.unwrap();
-        let whole = concat_batches(&schema, &batches).unwrap();
-        let mut lines: Vec<String> = pretty_format_batches(&[whole]).unwrap().to_string().lines().map(str::to_owned).collect();
+        let combined = concat_batches(&schema, &batches).unwrap();
+        let mut lines: Vec<String> = pretty_format_batches(&[combined]).unwrap().to_string().lines().map(str::to_owned).collect();
         lines.sort();
-        shown.push(lines.join("\n"));
+        outputs.push(lines.join("\n"));
     }
-    let ours = shown.pop().unwrap();
-    (shown.pop().unwrap(), ours, taken)
+    let substituted = outputs.pop().unwrap();
+    (outputs.pop().unwrap(), substituted, is_substituted)
 }
 
 const CALLS: &str = "count(x) OVER w, sum(x) OVER w, avg(x) OVER w, min(x) OVER w, max(x) OVER w, sum(n) OVER w, max(n) OVER w, \
@@ -90,9 +91,9 @@ const CALLS: &str = "count(x) OVER w, sum(x) OVER w, avg(x) OVER w, min(x) OVER 
 const DISTINCT: &str = "count(DISTINCT x) OVER w, count(DISTINCT n) OVER w, count(DISTINCT s) OVER w";
 
 #[tokio::test]
-async fn frames_give_what_datafusion_gives() {
+async fn frames_match_datafusion() {
     // The large input spans more than one chunk. The small one keeps the remaining cases fast.
-    let (many, some) = (rows(9_000), rows(2_000));
+    let (many, some) = (random_rows(9_000), random_rows(2_000));
     for (batch, window) in [
         (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW"),
         (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"),
@@ -109,18 +110,18 @@ async fn frames_give_what_datafusion_gives() {
     ] {
         let calls = if batch.num_rows() == some.num_rows() { format!("{CALLS}, {DISTINCT}") } else { CALLS.to_owned() };
         let calls = calls.replace("OVER w", &format!("OVER ({window})"));
-        let (theirs, ours, taken) = both(batch, &calls).await;
-        assert!(taken, "{window}");
-        if theirs != ours {
-            let odd = theirs.lines().zip(ours.lines()).find(|(theirs, ours)| theirs != ours).unwrap();
-            panic!("{window}\ntheirs {}\nours   {}", odd.0, odd.1);
+        let (expected, actual, is_substituted) = compare_calls(batch, &calls).await;
+        assert!(is_substituted, "{window}");
+        if expected != actual {
+            let mismatch = expected.lines().zip(actual.lines()).find(|(expected, actual)| expected != actual).unwrap();
+            panic!("{window}\ntheirs {}\nours   {}", mismatch.0, mismatch.1);
         }
     }
 }
 
 #[tokio::test]
-async fn rows_that_are_marked_get_what_all_would() {
-    let batch = rows(9_000);
+async fn marked_rows_match_the_full_computation() {
+    let batch = random_rows(9_000);
     for window in [
         "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW",
         "PARTITION BY k ORDER BY t RANGE BETWEEN UNBOUNDED PRECEDING AND INTERVAL '3 days' PRECEDING",
@@ -129,15 +130,15 @@ async fn rows_that_are_marked_get_what_all_would() {
         let calls = "count(x) OVER w, sum(x) OVER w, max(s) OVER w".replace("OVER w", &format!("OVER ({window})"));
         let sql =
             format!("SELECT * FROM (SELECT *, {calls} FROM (SELECT *, n % 20 = 7 AND x > 3 AS marked FROM t)) WHERE marked");
-        let (theirs, ours, taken) = asked(&batch, &sql).await;
-        assert!(taken && theirs.lines().count() > 100, "{window}");
-        assert!(theirs == ours, "{window}");
+        let (expected, actual, is_substituted) = compare_query(&batch, &sql).await;
+        assert!(is_substituted && expected.lines().count() > 100, "{window}");
+        assert!(expected == actual, "{window}");
     }
 }
 
 #[tokio::test]
-async fn other_windows_are_left_alone() {
-    let batch = rows(50);
+async fn unsupported_windows_are_not_substituted() {
+    let batch = random_rows(50);
     for call in [
         "sum(x) OVER (PARTITION BY k ORDER BY t DESC RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW)",
         "sum(x) OVER (PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '1 month' PRECEDING AND CURRENT ROW)",
@@ -146,26 +147,26 @@ async fn other_windows_are_left_alone() {
         "rank() OVER (PARTITION BY k ORDER BY t)",
         "stddev(x) OVER (PARTITION BY k ORDER BY t)",
     ] {
-        let (theirs, ours, taken) = both(&batch, call).await;
-        assert!(!taken && theirs == ours, "{call}");
+        let (expected, actual, is_substituted) = compare_calls(&batch, call).await;
+        assert!(!is_substituted && expected == actual, "{call}");
     }
 }
 
 /// A memory pool that limits only the window input buffer.
 #[derive(Debug)]
-struct Stingy {
-    most_bytes: usize,
+struct LimitedBufferPool {
+    max_bytes: usize,
     /// Whether a sort has requested memory.
     sorted: AtomicBool,
 }
 
-impl fmt::Display for Stingy {
+impl fmt::Display for LimitedBufferPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl MemoryPool for Stingy {
+impl MemoryPool for LimitedBufferPool {
     fn name(&self) -> &str {
         "stingy"
     }
@@ -176,7 +177,7 @@ impl MemoryPool for Stingy {
 
     fn try_grow(&self, held: &MemoryReservation, more: usize) -> Result<()> {
         self.sorted.fetch_or(held.consumer().name().starts_with("ExternalSorter"), Ordering::Relaxed);
-        match held.consumer().name() == CONSUMER && held.size() + more > self.most_bytes {
+        match held.consumer().name() == CONSUMER && held.size() + more > self.max_bytes {
             true => Err(DataFusionError::ResourcesExhausted("no more".to_owned())),
             false => Ok(()),
         }
@@ -188,15 +189,15 @@ impl MemoryPool for Stingy {
 }
 
 /// Plans a `history` section for two partitions. Some rows have exactly the time of an event, and some are duplicated.
-async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
+async fn plan_history(section: &str) -> Arc<dyn ExecutionPlan> {
     let tables = "{r: {path: r.parquet, time: t}, e: {path: e.parquet, time: t}}";
     let text = format!("version: 1\nname: h\ntables: {tables}\nhistory: {{rows: r, {section}}}\nwrite: {{prepared: out/}}\n");
-    let job = read(&Source::from_bytes("job.yaml", text.as_bytes()).unwrap(), &Overrides::default()).unwrap().job;
+    let job = read(&JobSource::from_bytes("job.yaml", text.as_bytes()).unwrap(), &JobOverrides::default()).unwrap().job;
     let sql = job.tables.last().unwrap().sql.as_deref().unwrap();
-    let all = rows(1_500);
-    let (_, asking) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
+    let all = random_rows(1_500);
+    let (_, row_table) = session(&concat_batches(&all.schema(), &[all.slice(0, 200), all.slice(90, 20)]).unwrap());
     let (context, events) = session(&all.slice(100, 1_400));
-    let tables = [TableShape { name: "r".into(), ..asking }, TableShape { name: "e".into(), ..events }];
+    let tables = [SqlTable { name: "r".into(), ..row_table }, SqlTable { name: "e".into(), ..events }];
     let query = plan(&context, &tables, &[], sql, &Default::default(), 0, "sql").await.unwrap();
     let mut state = context.state();
     state.config_mut().options_mut().execution.target_partitions = 2;
@@ -205,9 +206,13 @@ async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
 
 /// Runs `plan`. Returns each partition's keys and times in output order, all rows as sorted lines, and whether a sort
 /// ran.
-async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) -> (Vec<RecordBatch>, Vec<String>, bool) {
-    let pool = Arc::new(Stingy { most_bytes, sorted: AtomicBool::new(false) });
-    let runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::<Stingy>::clone(&pool)).build_arc().unwrap();
+async fn run_with_memory_limit(
+    plan: Arc<dyn ExecutionPlan>,
+    by: &[usize],
+    max_bytes: usize,
+) -> (Vec<RecordBatch>, Vec<String>, bool) {
+    let pool = Arc::new(LimitedBufferPool { max_bytes, sorted: AtomicBool::new(false) });
+    let runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::<LimitedBufferPool>::clone(&pool)).build_arc().unwrap();
     let context = TaskContext::default().with_runtime(runtime).with_session_config(SessionConfig::new().with_batch_size(100));
     let schema = plan.schema();
     let tasks = collect_partitioned(plan, Arc::new(context)).await.unwrap();
@@ -218,7 +223,7 @@ async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) ->
 }
 
 #[tokio::test]
-async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
+async fn history_matches_datafusion_with_and_without_sort_fallback() {
     for (section, by) in [
         // The section that `bench/history` uses.
         ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
@@ -227,16 +232,19 @@ async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
         ("by: k, windows: [12h, 3d], e: {count: true, mean: n, min: [n, t, x], max: [n, t, x], sum: n}", vec![0, 1]),
         ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
     ] {
-        let (order, lines, _) = given(history(section).await, &by, 0).await;
+        let (order, lines, _) = run_with_memory_limit(plan_history(section).await, &by, 0).await;
         assert!(lines.len() > 220, "{section}");
-        for most_bytes in [usize::MAX, 50_000] {
-            let ours = quick(history(section).await).unwrap();
-            let shown = displayable(ours.as_ref()).indent(false).to_string();
-            assert!(shown.contains("SweptExec") && shown.contains("ShiftedExec") && !shown.contains("SortExec"), "{shown}");
-            let found = given(ours, &by, most_bytes).await;
+        for max_bytes in [usize::MAX, 50_000] {
+            let substituted = substitute_operators(plan_history(section).await).unwrap();
+            let shown = displayable(substituted.as_ref()).indent(false).to_string();
+            assert!(
+                shown.contains("SortFreeWindowExec") && shown.contains("TimestampArithmeticExec") && !shown.contains("SortExec"),
+                "{shown}"
+            );
+            let found = run_with_memory_limit(substituted, &by, max_bytes).await;
             assert_eq!(found.0, order, "{section}");
             assert_eq!(found.1, lines, "{section}");
-            assert_eq!(found.2, most_bytes != usize::MAX, "{section}");
+            assert_eq!(found.2, max_bytes != usize::MAX, "{section}");
         }
     }
 }

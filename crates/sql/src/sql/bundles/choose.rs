@@ -15,14 +15,14 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::catalog::TableProvider;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Select, SelectItem, Statement, VisitorMut};
+use sheaf_formats::types::WIDE_COLUMNS;
 
 use super::UNUSED;
 use super::table::BundledTable;
 use super::usage::{NameUsage, bare_column, have_same_qualifier};
 use crate::bundle_schema::PREFIX;
 use crate::sql::walk::walk;
-use crate::sql::{TableShape, ViewText};
-use crate::types::WIDE_COLUMNS;
+use crate::sql::{SqlTable, SqlView};
 
 /// The minimum number of columns in a bundle. Shorter runs are not worth bundling.
 const MIN_COLUMNS: usize = 4;
@@ -37,13 +37,13 @@ pub(in crate::sql) struct ColumnBundles {
 
 impl ColumnBundles {
     /// Returns `None` if the texts read no wide table, or no columns can be bundled.
-    pub(in crate::sql) fn choose(tables: &[TableShape], views: &[ViewText], query: &str) -> Option<Self> {
-        let is_wide = |table: &TableShape| table.schema.fields().len() >= WIDE_COLUMNS;
+    pub(in crate::sql) fn choose(tables: &[SqlTable], views: &[SqlView], query: &str) -> Option<Self> {
+        let is_wide = |table: &SqlTable| table.schema.fields().len() >= WIDE_COLUMNS;
         if !tables.iter().any(is_wide) {
             return None;
         }
         let usage = NameUsage::read(views, query)?;
-        let tables: Vec<&TableShape> = tables.iter().filter(|table| usage.mentions.contains_key(&table.name)).collect();
+        let tables: Vec<&SqlTable> = tables.iter().filter(|table| usage.mentions.contains_key(&table.name)).collect();
         let mut lists: Vec<Vec<&str>> = Vec::new();
         for table in &tables {
             let order = column_order(&usage, &table.name, &table.schema);
@@ -136,7 +136,7 @@ fn may_read(usage: &NameUsage, name: &str) -> bool {
 }
 
 /// Returns the columns that cannot be in a bundle.
-fn find_separate_columns<'a>(tables: &[&'a TableShape], usage: &'a NameUsage, lists: &[Vec<&'a str>]) -> HashSet<&'a str> {
+fn find_separate_columns<'a>(tables: &[&'a SqlTable], usage: &'a NameUsage, lists: &[Vec<&'a str>]) -> HashSet<&'a str> {
     // Columns that a position, as in `ORDER BY 3`, may refer to.
     let mut separate: HashSet<&str> = lists.iter().flat_map(|list| list.iter().copied().take(usage.highest_position)).collect();
     // Columns that are used outside SELECT lists, or in expressions.

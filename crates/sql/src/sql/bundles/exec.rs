@@ -14,12 +14,13 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
+use sheaf_formats::batches;
 
 use super::{bundle_field, flat_schema};
 use crate::bundle_schema::members;
-use crate::physical::unary::unknown;
-use crate::physical::width;
-use crate::{batches, unary};
+use crate::physical::estimate_row_width;
+use crate::physical::unary::unknown_partitioning;
+use crate::unary;
 
 /// Input columns that become one output column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +88,7 @@ impl BatchLayout {
                 *array = batches::cast_strict(array, field.data_type())?;
             }
         }
-        batches::batch(output, columns, batch.num_rows())
+        batches::new_batch(output, columns, batch.num_rows())
     }
 }
 
@@ -125,7 +126,8 @@ impl BundleExec {
     pub fn try_new(input: Arc<dyn ExecutionPlan>, layout: BatchLayout) -> Result<Self> {
         let equivalences = EquivalenceProperties::new(layout.output_schema(&input.schema())?);
         let below = input.properties();
-        let properties = Arc::new(PlanProperties::new(equivalences, unknown(&input), below.emission_type, below.boundedness));
+        let properties =
+            Arc::new(PlanProperties::new(equivalences, unknown_partitioning(&input), below.emission_type, below.boundedness));
         Ok(Self { input, layout: Arc::new(layout), properties })
     }
 
@@ -163,8 +165,8 @@ impl ExecutionPlan for BundleExec {
         let schema = self.schema();
         let mut statistics = Statistics { num_rows: input.num_rows, ..Statistics::new_unknown(&schema) };
         statistics.total_byte_size = match (input.total_byte_size, input.num_rows.get_value()) {
-            (Precision::Absent, Some(rows)) => Precision::Inexact(rows.saturating_mul(width(&schema))),
-            (known, _) => known,
+            (Precision::Absent, Some(rows)) => Precision::Inexact(rows.saturating_mul(estimate_row_width(&schema))),
+            (size, _) => size,
         };
         if let BatchLayout::Bundled(runs) = self.layout()
             && input.column_statistics.len() == self.input.schema().fields().len()

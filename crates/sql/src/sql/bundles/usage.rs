@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::bundle_schema::PREFIX;
 use crate::sql::walk::walk;
-use crate::sql::{ViewText, text};
+use crate::sql::{SqlView, parse};
 
 /// The use of names in a query and its views.
 #[derive(Debug, Default)]
@@ -38,13 +38,13 @@ pub(super) struct NameUsage {
 
 impl NameUsage {
     /// Reads a query and its views. Returns `None` if one is invalid, or may refer to columns in a way that bundles would change.
-    pub(super) fn read(views: &[ViewText], query: &str) -> Option<Self> {
+    pub(super) fn read(views: &[SqlView], query: &str) -> Option<Self> {
         let mut usage = Self::default();
         // The tables that a view has replaced. Later texts cannot read them.
         let mut replaced = HashSet::new();
-        let views = views.iter().map(|view| (view.sql.as_str(), view.again.then_some(&view.name)));
+        let views = views.iter().map(|view| (view.sql.as_str(), view.replaces_existing.then_some(&view.name)));
         for (sql, replaces) in views.chain([(query, None)]) {
-            let mut statement = text::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
+            let mut statement = parse::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
             let had_wildcard = std::mem::take(&mut usage.has_wildcard);
             if walk(&mut statement, &mut usage).is_break() {
                 return None;

@@ -13,10 +13,10 @@ use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, ExprSchemable, LogicalPlan, cast};
 
-use super::ties::break_by_exprs;
-use super::{intervals, refuse};
+use super::tie_breaking::break_ties_by_exprs;
+use super::{intervals, reject};
 use crate::functions;
-use crate::optimizer::restore;
+use crate::optimizer::restore_schema;
 
 /// Aggregates whose result depends on the order of their rows.
 pub(super) const ORDERED: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];
@@ -59,7 +59,7 @@ const COMMUTATIVE: [&str; 33] = [
 ];
 
 /// The way an aggregate function is made deterministic.
-pub(super) enum Kind {
+pub(super) enum AggregateClass {
     /// The result does not depend on row order.
     Commutative,
     /// The function needs a total order.
@@ -69,19 +69,19 @@ pub(super) enum Kind {
 }
 
 /// Classifies an aggregate function by name, or rejects it.
-pub(super) fn kind(name: &str) -> Result<Kind> {
+pub(super) fn classify_aggregate(name: &str) -> Result<AggregateClass> {
     match name {
-        _ if ORDERED.contains(&name) => Ok(Kind::Ordered),
-        _ if COMMUTATIVE.contains(&name) => Ok(Kind::Commutative),
-        _ if functions::significance::names().any(|test| test == name) => Ok(Kind::Commutative),
-        "any_value" => Ok(Kind::Exact(functions::extremes::min(), 1)),
-        "approx_median" => Ok(Kind::Exact(median::median_udaf(), 1)),
-        "approx_percentile_cont" => Ok(Kind::Exact(functions::percentile::percentile_cont(), 2)),
-        "approx_percentile_cont_with_weight" => refuse(
+        _ if ORDERED.contains(&name) => Ok(AggregateClass::Ordered),
+        _ if COMMUTATIVE.contains(&name) => Ok(AggregateClass::Commutative),
+        _ if functions::hypothesis_tests::names().any(|test| test == name) => Ok(AggregateClass::Commutative),
+        "any_value" => Ok(AggregateClass::Exact(functions::min_max_total_order::min(), 1)),
+        "approx_median" => Ok(AggregateClass::Exact(median::median_udaf(), 1)),
+        "approx_percentile_cont" => Ok(AggregateClass::Exact(crate::workarounds::percentile_cont::percentile_cont(), 2)),
+        "approx_percentile_cont_with_weight" => reject(
             "`approx_percentile_cont_with_weight` depends on the order in which partial results are merged",
             "use percentile_cont, with each row repeated according to its weight",
         ),
-        other => refuse(format!("the aggregate `{other}` is not known to be deterministic"), "use a different aggregate"),
+        other => reject(format!("the aggregate `{other}` is not known to be deterministic"), "use a different aggregate"),
     }
 }
 
@@ -91,24 +91,24 @@ pub(super) fn rewrite(node: Aggregate) -> Result<Transformed<LogicalPlan>> {
     let mut exprs = Vec::with_capacity(node.aggr_expr.len());
     for expr in &node.aggr_expr {
         let saved = names.save(expr);
-        exprs.push(saved.restore(function(expr.clone(), &node)?));
+        exprs.push(saved.restore(rewrite_call(expr.clone(), &node)?));
     }
     if exprs == node.aggr_expr {
         return Ok(Transformed::no(LogicalPlan::Aggregate(node)));
     }
     let before = Arc::clone(&node.schema);
     let node = Aggregate::try_new(node.input, node.group_expr, exprs)?;
-    Ok(Transformed::yes(restore::columns(LogicalPlan::Aggregate(node), &before)?))
+    Ok(Transformed::yes(restore_schema::restore_columns(LogicalPlan::Aggregate(node), &before)?))
 }
 
-fn function(expr: Expr, node: &Aggregate) -> Result<Expr> {
+fn rewrite_call(expr: Expr, node: &Aggregate) -> Result<Expr> {
     let mut call = match expr.unalias() {
         Expr::AggregateFunction(call) => call,
         other => return Ok(other),
     };
-    intervals::aggregated(&mut call, node.input.schema())?;
-    match kind(call.func.name())? {
-        Kind::Commutative if call.func.name() == "avg" => {
+    intervals::rewrite_aggregate(&mut call, node.input.schema())?;
+    match classify_aggregate(call.func.name())? {
+        AggregateClass::Commutative if call.func.name() == "avg" => {
             // Give an untyped `NULL` argument a type, because `avg` cannot accumulate it otherwise.
             for argument in &mut call.params.args {
                 if argument.get_type(node.input.schema())?.is_null() {
@@ -116,9 +116,9 @@ fn function(expr: Expr, node: &Aggregate) -> Result<Expr> {
                 }
             }
         }
-        Kind::Commutative => {}
-        Kind::Ordered => order(&mut call, node)?,
-        Kind::Exact(exact, arguments) => {
+        AggregateClass::Commutative => {}
+        AggregateClass::Ordered => make_order_total(&mut call, node)?,
+        AggregateClass::Exact(exact, arguments) => {
             call.func = exact;
             call.params.args.truncate(arguments);
         }
@@ -128,11 +128,11 @@ fn function(expr: Expr, node: &Aggregate) -> Result<Expr> {
 
 /// Makes the call's ORDER BY total by appending its arguments. Rows that still tie are interchangeable for the
 /// function.
-fn order(call: &mut AggregateFunction, node: &Aggregate) -> Result<()> {
+fn make_order_total(call: &mut AggregateFunction, node: &Aggregate) -> Result<()> {
     if call.params.order_by.is_empty() {
         let name = call.func.name();
         let distinct = if call.params.distinct { "DISTINCT " } else { "" };
-        return refuse(
+        return reject(
             format!("`{name}` without ORDER BY depends on the order in which rows arrive"),
             format!("write {name}({distinct}x … ORDER BY x …)"),
         );
@@ -146,7 +146,7 @@ fn order(call: &mut AggregateFunction, node: &Aggregate) -> Result<()> {
             true
         }
     });
-    break_by_exprs(&mut call.params.order_by, &call.params.args, node.input.schema())
+    break_ties_by_exprs(&mut call.params.order_by, &call.params.args, node.input.schema())
 }
 
 #[cfg(test)]
@@ -154,14 +154,14 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::session::create_session;
-    use crate::stores::{StoreOptions, Stores};
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     #[test]
-    fn every_aggregate_of_the_session_has_been_thought_about() {
-        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+    fn every_registered_aggregate_is_classified() {
+        let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         for (name, function) in session.state().aggregate_functions() {
-            let refused = kind(function.name()).is_err();
-            assert_eq!(refused, function.name() == "approx_percentile_cont_with_weight", "{name}");
+            let is_rejected = classify_aggregate(function.name()).is_err();
+            assert_eq!(is_rejected, function.name() == "approx_percentile_cont_with_weight", "{name}");
         }
     }
 }

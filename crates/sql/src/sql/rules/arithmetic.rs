@@ -9,7 +9,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable};
 use crate::functions::arithmetic::calculate;
 
 /// Replaces the arithmetic operators in `expr` with `calculate` calls.
-pub(super) fn checked(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(super) fn rewrite_checked_arithmetic(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &expr else { return Ok(Transformed::no(expr)) };
         // Leave expressions with type errors for the planner to report.

@@ -4,17 +4,17 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Distinct, DistinctOn, LogicalPlan};
 
-use super::refuse;
-use super::ties::break_by_exprs;
+use super::reject;
+use super::tie_breaking::break_ties_by_exprs;
 
 /// Breaks ties in the ORDER BY with the selected expressions. Rejects DISTINCT ON without ORDER BY.
 pub(super) fn rewrite(mut node: DistinctOn) -> Result<Transformed<LogicalPlan>> {
     let Some(order) = &mut node.sort_expr else {
-        return refuse(
+        return reject(
             "DISTINCT ON without ORDER BY keeps arbitrary rows",
             "add an ORDER BY that starts with the ON expressions, followed by the keys that determine which row is kept",
         );
     };
-    break_by_exprs(order, &node.select_expr, node.input.schema())?;
+    break_ties_by_exprs(order, &node.select_expr, node.input.schema())?;
     Ok(Transformed::yes(LogicalPlan::Distinct(Distinct::On(node))))
 }

@@ -13,56 +13,56 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast}
 use crate::functions::interval_length::interval_length;
 
 /// Rewrites the interval keys of a sort node to sort by length.
-pub(super) fn sorted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn rewrite_sort_keys(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(node, LogicalPlan::Sort(_)) {
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
     node.map_expressions(|expr| match any_interval([&expr], &schema) {
-        true => Ok(Transformed::yes(length(expr, &schema)?)),
+        true => Ok(Transformed::yes(length_expr(expr, &schema)?)),
         false => Ok(Transformed::no(expr)),
     })
 }
 
 /// Rewrites the interval comparisons in `expr` to compare lengths.
-pub(super) fn compared(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    expr.transform_up(|e| by_length(e, schema))
+pub(super) fn rewrite_comparisons(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    expr.transform_up(|e| compare_by_length(e, schema))
 }
 
-fn by_length(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn compare_by_length(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     match expr {
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(op) && any_interval([&*left, &*right], schema) => {
-            let (left, right) = (length(*left, schema)?, length(*right, schema)?);
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(op) && any_interval([&*left, &*right], schema) => {
+            let (left, right) = (length_expr(*left, schema)?, length_expr(*right, schema)?);
             Ok(Transformed::yes(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right)))))
         }
         Expr::Between(b) if any_interval([&*b.expr, &*b.low, &*b.high], schema) => {
-            let (low, high) = (Box::new(length(*b.low, schema)?), Box::new(length(*b.high, schema)?));
-            Ok(Transformed::yes(Expr::Between(Between::new(Box::new(length(*b.expr, schema)?), b.negated, low, high))))
+            let (low, high) = (Box::new(length_expr(*b.low, schema)?), Box::new(length_expr(*b.high, schema)?));
+            Ok(Transformed::yes(Expr::Between(Between::new(Box::new(length_expr(*b.expr, schema)?), b.negated, low, high))))
         }
         Expr::InList(list) if any_interval(std::iter::once(&*list.expr).chain(&list.list), schema) => {
-            let values = list.list.into_iter().map(|e| length(e, schema)).collect::<Result<_>>()?;
-            Ok(Transformed::yes(Expr::InList(InList::new(Box::new(length(*list.expr, schema)?), values, list.negated))))
+            let values = list.list.into_iter().map(|e| length_expr(e, schema)).collect::<Result<_>>()?;
+            Ok(Transformed::yes(Expr::InList(InList::new(Box::new(length_expr(*list.expr, schema)?), values, list.negated))))
         }
         other => Ok(Transformed::no(other)),
     }
 }
 
 /// Rewrites `min`, `max` and `count(DISTINCT …)` of intervals to use their lengths.
-pub(super) fn aggregated(call: &mut AggregateFunction, schema: &DFSchema) -> Result<()> {
+pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema) -> Result<()> {
     if !any_interval(&call.params.args, schema) {
         return Ok(());
     }
     match (call.func.name(), call.params.args.as_slice()) {
         (name @ ("min" | "max"), [interval]) => {
             let by = |expr: Expr| expr.sort(name == "min", false);
-            call.params.order_by = vec![by(length(interval.clone(), schema)?), by(interval.clone())];
+            call.params.order_by = vec![by(length_expr(interval.clone(), schema)?), by(interval.clone())];
             call.params.distinct = false;
             call.func = first_last::first_value_udaf();
         }
         ("count", _) if call.params.distinct => {
             for argument in &mut call.params.args {
                 if any_interval([&*argument], schema) {
-                    *argument = length(std::mem::take(argument), schema)?;
+                    *argument = length_expr(std::mem::take(argument), schema)?;
                 }
             }
         }
@@ -71,7 +71,7 @@ pub(super) fn aggregated(call: &mut AggregateFunction, schema: &DFSchema) -> Res
     Ok(())
 }
 
-pub(super) fn compares(op: Operator) -> bool {
+pub(super) fn is_comparison(op: Operator) -> bool {
     use Operator as O;
     matches!(op, O::Eq | O::NotEq | O::Lt | O::LtEq | O::Gt | O::GtEq | O::IsDistinctFrom | O::IsNotDistinctFrom)
 }
@@ -82,7 +82,7 @@ fn any_interval<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchema
 }
 
 /// Returns an expression for the length of an interval. Other types, such as strings, are first cast to an interval.
-fn length(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+fn length_expr(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(match expr.get_type(schema)? {
         DataType::Interval(_) | DataType::Duration(_) | DataType::Null => interval_length().call(vec![expr]),
         _ => interval_length().call(vec![cast(expr, DataType::Interval(IntervalUnit::MonthDayNano))]),

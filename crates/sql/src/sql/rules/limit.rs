@@ -6,28 +6,28 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Distinct, FetchType, Limit, LogicalPlan, SkipType};
 
-use super::refuse;
-use super::ties::break_by_columns;
-use super::wanted::{Wanted, of_inputs};
+use super::reject;
+use super::required_columns::{RequiredColumns, required_input_columns};
+use super::tie_breaking::break_ties_by_columns;
 
 /// Makes the order below a limit total. Rejects a limit without ORDER BY, unless `allow_unordered` is set.
-pub(super) fn rewrite(mut limit: Limit, wanted: &Wanted, any_rows: bool) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn rewrite(mut limit: Limit, required: &RequiredColumns, allow_unordered: bool) -> Result<Transformed<LogicalPlan>> {
     match (limit.get_fetch_type()?, limit.get_skip_type()?) {
         (FetchType::Literal(Some(0)), _) => return Ok(Transformed::no(LogicalPlan::Limit(limit))),
         // Remove a LIMIT over a single row, so that a correlated subquery can be turned into a join.
-        (FetchType::Literal(_), SkipType::Literal(0)) if one_row(&limit.input) => {
+        (FetchType::Literal(_), SkipType::Literal(0)) if has_at_most_one_row(&limit.input) => {
             return Ok(Transformed::yes(Arc::unwrap_or_clone(limit.input)));
         }
-        _ if one_row(&limit.input) => return Ok(Transformed::no(LogicalPlan::Limit(limit))),
+        _ if has_at_most_one_row(&limit.input) => return Ok(Transformed::no(LogicalPlan::Limit(limit))),
         _ => {}
     }
-    match total(&limit.input, wanted)? {
+    match with_total_order(&limit.input, required)? {
         Some(input) => {
             limit.input = Arc::new(input);
             Ok(Transformed::yes(LogicalPlan::Limit(limit)))
         }
-        None if any_rows => Ok(Transformed::no(LogicalPlan::Limit(limit))),
-        None => refuse(
+        None if allow_unordered => Ok(Transformed::no(LogicalPlan::Limit(limit))),
+        None => reject(
             "LIMIT, OFFSET or FETCH without ORDER BY returns arbitrary rows",
             "add an ORDER BY to the same query; to take a sample, use WHERE hash_random(seed, key) < fraction",
         ),
@@ -35,27 +35,27 @@ pub(super) fn rewrite(mut limit: Limit, wanted: &Wanted, any_rows: bool) -> Resu
 }
 
 /// Makes the top-level ORDER BY total, if there is one.
-pub(super) fn total_at_the_top(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn make_result_order_total(plan: LogicalPlan) -> Result<LogicalPlan> {
     match matches!(plan, LogicalPlan::Sort(_) | LogicalPlan::Projection(_)) {
-        true => Ok(total(&plan, &Wanted::All)?.unwrap_or(plan)),
+        true => Ok(with_total_order(&plan, &RequiredColumns::All)?.unwrap_or(plan)),
         false => Ok(plan),
     }
 }
 
 /// Returns the plan with its order made total, or `None` if it is unordered.
-fn total(plan: &LogicalPlan, wanted: &Wanted) -> Result<Option<LogicalPlan>> {
+fn with_total_order(plan: &LogicalPlan, required: &RequiredColumns) -> Result<Option<LogicalPlan>> {
     match plan {
         LogicalPlan::Sort(sort) => {
             let mut sort = sort.clone();
-            break_by_columns(&mut sort.expr, sort.input.schema(), wanted, &[])?;
+            break_ties_by_columns(&mut sort.expr, sort.input.schema(), required, &[])?;
             Ok(Some(LogicalPlan::Sort(sort)))
         }
         // DISTINCT ON returns rows in the order of its ON expressions, which are unique.
         LogicalPlan::Distinct(Distinct::On(node)) if node.sort_expr.is_some() => Ok(Some(plan.clone())),
         // Look through the projection that removes columns used only for sorting.
         LogicalPlan::Projection(node) => {
-            let inner = of_inputs(plan, wanted).pop().unwrap_or(Wanted::All);
-            let Some(input) = total(&node.input, &inner)? else { return Ok(None) };
+            let inner = required_input_columns(plan, required).pop().unwrap_or(RequiredColumns::All);
+            let Some(input) = with_total_order(&node.input, &inner)? else { return Ok(None) };
             let mut node = node.clone();
             node.input = Arc::new(input);
             Ok(Some(LogicalPlan::Projection(node)))
@@ -65,14 +65,14 @@ fn total(plan: &LogicalPlan, wanted: &Wanted) -> Result<Option<LogicalPlan>> {
 }
 
 /// Returns whether the plan returns at most one row for any input, as a global aggregate does.
-fn one_row(plan: &LogicalPlan) -> bool {
+fn has_at_most_one_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(node) => node.group_expr.is_empty(),
         LogicalPlan::EmptyRelation(_) => true,
-        LogicalPlan::Projection(node) => one_row(&node.input),
-        LogicalPlan::Filter(node) => one_row(&node.input),
-        LogicalPlan::SubqueryAlias(node) => one_row(&node.input),
-        LogicalPlan::Sort(node) => one_row(&node.input),
+        LogicalPlan::Projection(node) => has_at_most_one_row(&node.input),
+        LogicalPlan::Filter(node) => has_at_most_one_row(&node.input),
+        LogicalPlan::SubqueryAlias(node) => has_at_most_one_row(&node.input),
+        LogicalPlan::Sort(node) => has_at_most_one_row(&node.input),
         _ => false,
     }
 }

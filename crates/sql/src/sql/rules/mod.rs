@@ -42,19 +42,15 @@
 
 mod aggregates;
 mod arithmetic;
-mod correlated_aggregates;
-mod correlation;
 mod distinct_on;
-mod grouping;
 mod intervals;
 mod limit;
 mod pitfalls;
-mod struct_fields;
-mod subqueries;
-mod ties;
-mod times;
+mod required_columns;
+pub(crate) mod subqueries;
+mod tie_breaking;
+mod timestamps;
 mod volatile;
-mod wanted;
 mod windows;
 
 use datafusion::common::config::ConfigOptions;
@@ -66,57 +62,70 @@ use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
 
 use super::message;
+use required_columns::{RequiredColumns, RequiredColumnsByNode};
 use sheaf_job::JobError;
-use wanted::{Plan, Wanted};
 
 /// The analyzer rule that applies the determinism rewrites.
 #[derive(Debug)]
-struct Reproducible {
+struct DeterminismRule {
     /// Whether a top-level LIMIT without ORDER BY is allowed.
-    any_rows: bool,
+    allow_unordered_limit: bool,
 }
 
-impl AnalyzerRule for Reproducible {
+impl AnalyzerRule for DeterminismRule {
     fn name(&self) -> &str {
         "reproducible"
     }
 
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         volatile::check(&plan)?;
-        let mut rules = Rules { wanted: Plan::of(&plan)?, open: Vec::new(), any_rows: self.any_rows };
+        let mut rules = DeterminismRewriter {
+            required: RequiredColumnsByNode::analyze(&plan)?,
+            open: Vec::new(),
+            allow_unordered_limit: self.allow_unordered_limit,
+        };
         let plan = plan.rewrite_with_subqueries(&mut rules)?.data;
-        limit::total_at_the_top(plan)
+        limit::make_result_order_total(plan)
     }
 }
 
 /// Returns a deterministic version of `plan`, or an error that suggests a fix.
 ///
 /// With `allow_unordered_limit`, a top-level LIMIT needs no ORDER BY, which suits previews.
-pub(super) fn apply(plan: LogicalPlan, config: &ConfigOptions, path: &str, any_rows: bool) -> Result<LogicalPlan, JobError> {
-    Reproducible { any_rows }.analyze(plan, config).map_err(|e| refused(&e, path))
+pub(super) fn apply(
+    plan: LogicalPlan,
+    config: &ConfigOptions,
+    path: &str,
+    allow_unordered_limit: bool,
+) -> Result<LogicalPlan, JobError> {
+    DeterminismRule { allow_unordered_limit }.analyze(plan, config).map_err(|e| to_job_error(&e, path))
 }
 
 /// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
 /// subqueries.
-pub(super) fn as_sql_has_it(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
+pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
-        let node = intervals::sorted(node)?.transform_data(rewrite)?;
-        let node = node.transform_data(grouping::rewrite)?.transform_data(struct_fields::guard_unnest)?;
-        node.transform_data(correlated_aggregates::rewrite_lateral)?.transform_data(subqueries::rewrite)
+        let node = intervals::rewrite_sort_keys(node)?.transform_data(rewrite_node_expressions)?;
+        let node = node
+            .transform_data(crate::workarounds::empty_grouping_sets::rewrite)?
+            .transform_data(crate::workarounds::null_struct_fields::guard_unnest)?;
+        node.transform_data(crate::workarounds::correlated_aggregates::rewrite_lateral)?.transform_data(subqueries::rewrite)
     });
-    rewritten.map(|plan| plan.data).map_err(|e| refused(&e, path))
+    rewritten.map(|plan| plan.data).map_err(|e| to_job_error(&e, path))
 }
 
 /// Rewrites the comparisons, casts, arithmetic and field accesses of an expression to follow standard SQL semantics.
-fn as_meant(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn rewrite_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     pitfalls::check(&expr, schema)?;
-    let expr = intervals::compared(expr, schema)?.transform_data(|expr| times::compared(expr, schema))?;
-    let expr = expr.transform_data(|expr| times::cast_numbers_as_seconds(expr, schema))?;
-    expr.transform_data(|expr| arithmetic::checked(expr, schema))?.transform_data(struct_fields::guard_accesses)
+    let expr =
+        intervals::rewrite_comparisons(expr, schema)?.transform_data(|expr| timestamps::rewrite_comparisons(expr, schema))?;
+    let expr = expr.transform_data(|expr| timestamps::cast_numbers_as_seconds(expr, schema))?;
+    expr.transform_data(|expr| arithmetic::rewrite_checked_arithmetic(expr, schema))?
+        .transform_data(crate::workarounds::null_struct_fields::guard_accesses)
 }
 
 /// Applies [`rewrite_expr_semantics`] to the expressions of a node, preserving its column names.
-fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+fn rewrite_node_expressions(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     // Leave the operands of LIMIT alone, because they must evaluate to plain numbers.
     if matches!(node, LogicalPlan::Limit(_)) {
         return Ok(Transformed::no(node));
@@ -125,7 +134,7 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let keeping_name = |expr: Expr| -> Result<Transformed<Expr>> {
         let saved = names.save(&expr);
-        Ok(as_meant(expr, &schema)?.update_data(|expr| saved.restore(expr)))
+        Ok(rewrite_expr_semantics(expr, &schema)?.update_data(|expr| saved.restore(expr)))
     };
     node.map_expressions(|expr| match &expr {
         // Each key of a grouping set is a column of its own, and the arguments of `grouping` must equal the keys.
@@ -136,17 +145,19 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Does the same as [`enforce_sql_semantics`] for a single expression over `schema`.
-pub(super) fn expression_as_sql_has_it(expr: Expr, schema: &DFSchema) -> Result<Expr> {
-    as_meant(expr, schema).map(|expr| expr.data).map_err(|error| match error {
-        DataFusionError::External(refusal) if refusal.is::<Refusal>() => DataFusionError::Plan(refusal.to_string()),
+pub(super) fn enforce_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+    rewrite_expr_semantics(expr, schema).map(|expr| expr.data).map_err(|error| match error {
+        DataFusionError::External(rejection) if rejection.is::<RejectedSqlError>() => {
+            DataFusionError::Plan(rejection.to_string())
+        }
         other => other,
     })
 }
 
-fn refused(error: &DataFusionError, path: &str) -> JobError {
+fn to_job_error(error: &DataFusionError, path: &str) -> JobError {
     match error.find_root() {
-        DataFusionError::External(inner) => match inner.downcast_ref::<Refusal>() {
-            Some(refusal) => JobError::at(path, &refusal.what).hint(&refusal.remedy),
+        DataFusionError::External(inner) => match inner.downcast_ref::<RejectedSqlError>() {
+            Some(rejection) => JobError::at(path, &rejection.what).hint(&rejection.remedy),
             None => JobError::at(path, message(error)),
         },
         _ => JobError::at(path, message(error)),
@@ -156,39 +167,39 @@ fn refused(error: &DataFusionError, path: &str) -> JobError {
 /// The error for SQL that these rules reject: the problem and a suggested fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}; {remedy}")]
-struct Refusal {
+struct RejectedSqlError {
     what: String,
     remedy: String,
 }
 
 /// Returns a [`RejectedSqlError`] wrapped in a DataFusion error.
-fn refuse<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T> {
-    Err(DataFusionError::External(Box::new(Refusal { what: what.into(), remedy: remedy.into() })))
+pub(crate) fn reject<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T> {
+    Err(DataFusionError::External(Box::new(RejectedSqlError { what: what.into(), remedy: remedy.into() })))
 }
 
 /// Applies the LIMIT, DISTINCT ON, aggregate and window rules to each node, bottom up.
-struct Rules {
-    wanted: Plan,
+struct DeterminismRewriter {
+    required: RequiredColumnsByNode,
     /// The required columns of each node being visited, outermost first.
-    open: Vec<Wanted>,
-    any_rows: bool,
+    open: Vec<RequiredColumns>,
+    allow_unordered_limit: bool,
 }
 
-impl TreeNodeRewriter for Rules {
+impl TreeNodeRewriter for DeterminismRewriter {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        self.open.push(self.wanted.next(&node));
+        self.open.push(self.required.next(&node));
         Ok(Transformed::no(node))
     }
 
     fn f_up(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        let wanted = self.open.pop().unwrap_or(Wanted::All);
+        let required = self.open.pop().unwrap_or(RequiredColumns::All);
         match node {
-            LogicalPlan::Limit(node) => limit::rewrite(node, &wanted, self.any_rows && self.open.is_empty()),
+            LogicalPlan::Limit(node) => limit::rewrite(node, &required, self.allow_unordered_limit && self.open.is_empty()),
             LogicalPlan::Distinct(Distinct::On(node)) => distinct_on::rewrite(node),
             LogicalPlan::Aggregate(node) => aggregates::rewrite(node),
-            LogicalPlan::Window(node) => windows::rewrite(node, &wanted),
+            LogicalPlan::Window(node) => windows::rewrite(node, &required),
             other => Ok(Transformed::no(other)),
         }
     }

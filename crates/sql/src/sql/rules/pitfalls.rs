@@ -7,8 +7,8 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{BinaryExpr, Case, InSubquery, ScalarFunction, SetComparison};
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator};
 
-use super::intervals::compares;
-use super::refuse;
+use super::intervals::is_comparison;
+use super::reject;
 
 /// Fields of Java's date patterns and their `strftime` equivalents.
 const PATTERN_FIELDS: [(&str, &str); 17] = [
@@ -36,12 +36,12 @@ pub(super) fn check(expr: &Expr, schema: &DFSchema) -> Result<()> {
     expr.apply(|expr| {
         match expr {
             Expr::BinaryExpr(BinaryExpr { op: Operator::Colon, .. }) => {
-                return refuse(
+                return reject(
                     "the JSON path operator `:` is not supported yet",
                     "read a field of a struct as `column['field']`",
                 );
             }
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(*op) => check_comparison(left, right, schema)?,
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => check_comparison(left, right, schema)?,
             Expr::Between(between) => {
                 check_comparison(&between.expr, &between.low, schema)?;
                 check_comparison(&between.expr, &between.high, schema)?;
@@ -75,7 +75,7 @@ fn check_types(left: (&Expr, &DFSchema), right: (&Expr, &DFSchema)) -> Result<()
     for ((date, date_schema), (number, number_schema)) in [(left, right), (right, left)] {
         let is_date = matches!(date.get_type(date_schema), Ok(DataType::Date32 | DataType::Date64));
         if is_date && number.get_type(number_schema).is_ok_and(|kind| kind.is_integer()) {
-            return refuse(
+            return reject(
                 format!("the date `{}` is compared with the number `{}`", date.human_display(), number.human_display()),
                 "write a date in quotes, as in DATE '2024-01-31'; CAST(date AS INT) gives the days since 1970",
             );
@@ -88,14 +88,14 @@ fn check_call(call: &ScalarFunction) -> Result<()> {
     let Some(Expr::Literal(second, _)) = call.args.get(1) else { return Ok(()) };
     match call.name() {
         "to_char" => match second.try_as_str().flatten() {
-            Some(pattern) if !pattern.contains('%') && pattern.contains(char::is_alphabetic) => refuse(
+            Some(pattern) if !pattern.contains('%') && pattern.contains(char::is_alphabetic) => reject(
                 format!("the date pattern '{pattern}' has no `%` field, so every row would get this same string"),
                 format!("date_format and to_char take strftime patterns, such as '{}'", suggest_pattern(pattern)),
             ),
             _ => Ok(()),
         },
         "substr" | "substring" if second.data_type().is_signed_integer() => match second.to_string().strip_prefix('-') {
-            Some(count) => refuse(
+            Some(count) => reject(
                 format!("substr with the negative start -{count} does not count from the end of the string"),
                 format!("write right(s, {count}) for the last {count} characters, or left(right(s, {count}), n) for n of them"),
             ),

@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 
+use super::reject;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
 use datafusion::functions_aggregate::bool_and_or::bool_or;
@@ -24,16 +25,16 @@ use datafusion::logical_expr::{
 };
 
 use super::super::shape::without_order;
-use super::correlation::{DuplicateRows, lift_predicates, project};
-use super::{correlated_aggregates, refuse};
-use crate::functions::{extremes, only_value};
-use crate::optimizer::restore;
+use crate::functions::{min_max_total_order, scalar_subquery};
+use crate::optimizer::restore_schema;
+use crate::workarounds::correlated_aggregates;
+use crate::workarounds::decorrelation::{DuplicateRows, lift_predicates, project};
 
 /// The alias for the join column of an IN subquery whose own name would be ambiguous.
 const MEMBER: &str = "__member";
 
 /// Reduces each subquery in a node's expressions to a single value, preserving the node's column names.
-pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !has_subquery(&node)? {
         return Ok(Transformed::no(node));
     }
@@ -41,7 +42,8 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let prepared = |expr: Expr| expr.transform_up(|e| correlated_aggregates::rewrite_expr(e, &schema));
     match node {
         LogicalPlan::Filter(filter) => {
-            let terms = split_conjunction_owned(prepared(filter.predicate)?.data).into_iter().map(|e| term(e, &schema));
+            let terms =
+                split_conjunction_owned(prepared(filter.predicate)?.data).into_iter().map(|e| rewrite_conjunct(e, &schema));
             let predicate = conjunction(terms.collect::<Result<Vec<_>>>()?).unwrap_or_else(|| lit(true));
             Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(predicate, filter.input)?)))
         }
@@ -49,33 +51,33 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             let names = NamePreserver::new(&node);
             node.map_expressions(|expr| {
                 let saved = names.save(&expr);
-                let expr = prepared(expr)?.transform_data(|expr| expr.transform_up(|e| value(e, &schema, true)))?;
+                let expr = prepared(expr)?.transform_data(|expr| expr.transform_up(|e| subquery_to_value(e, &schema, true)))?;
                 Ok(expr.update_data(|e| saved.restore(e)))
             })
         }
-        LogicalPlan::Join(join) if join.join_type == JoinType::Inner => above(join),
-        node @ (LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => below(&node),
-        LogicalPlan::Join(_) => refuse(
+        LogicalPlan::Join(join) if join.join_type == JoinType::Inner => move_subqueries_above_join(join),
+        node @ (LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => move_subqueries_into_input(&node),
+        LogicalPlan::Join(_) => reject(
             "a subquery in ON of an outer join is not supported yet",
             "compute it as a column of one side in a separate subquery, and compare with that column",
         ),
-        _ => refuse("a subquery in this position is not supported yet", "write it in the SELECT list or in WHERE"),
+        _ => reject("a subquery in this position is not supported yet", "write it in the SELECT list or in WHERE"),
     }
 }
 
 /// Moves the subquery predicates of an inner join into a filter above it, which is equivalent.
-fn above(mut join: Join) -> Result<Transformed<LogicalPlan>> {
+fn move_subqueries_above_join(mut join: Join) -> Result<Transformed<LogicalPlan>> {
     let terms = join.filter.take().map(split_conjunction_owned).unwrap_or_default();
-    let (after, within): (Vec<_>, Vec<_>) = terms.into_iter().partition(is_subquery_in);
+    let (after, within): (Vec<_>, Vec<_>) = terms.into_iter().partition(contains_subquery);
     join.filter = conjunction(within);
     let Some(after) = conjunction(after) else {
-        return refuse("a subquery as the key of a join is not supported yet", "write it in WHERE");
+        return reject("a subquery as the key of a join is not supported yet", "write it in WHERE");
     };
     rewrite(LogicalPlan::Filter(Filter::try_new(after, Arc::new(LogicalPlan::Join(join)))?))
 }
 
 /// Moves the subqueries of a node into a projection below it, and refers to them as columns.
-fn below(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+fn move_subqueries_into_input(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let input = node.inputs()[0];
     let mut columns: Vec<Expr> = input.schema().iter().map(Expr::from).collect();
     let names = NamePreserver::new_for_projection();
@@ -94,20 +96,20 @@ fn below(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
     let input = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(input.clone()))?);
     let plan = node.with_new_exprs(exprs, vec![rewrite(input)?.data])?;
-    Ok(Transformed::yes(restore::columns(plan, node.schema())?))
+    Ok(Transformed::yes(restore_schema::restore_columns(plan, node.schema())?))
 }
 
 fn has_subquery(node: &LogicalPlan) -> Result<bool> {
     let mut found = false;
     node.apply_expressions(|expr| {
-        found |= is_subquery_in(expr);
+        found |= contains_subquery(expr);
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     Ok(found)
 }
 
 /// Returns whether an expression contains a subquery.
-pub(super) fn is_subquery_in(expr: &Expr) -> bool {
+pub(crate) fn contains_subquery(expr: &Expr) -> bool {
     expr.exists(|e| Ok(is_subquery(e))).unwrap_or(true)
 }
 
@@ -116,141 +118,161 @@ fn is_subquery(expr: &Expr) -> bool {
 }
 
 /// Rewrites one conjunct of a WHERE clause. An uncorrelated NOT IN is left to become a null-aware anti join.
-fn term(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+fn rewrite_conjunct(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match expr {
-        Expr::InSubquery(is)
-            if is.negated
-                && !one_row(&is.subquery.subquery)
-                && constant(&is.subquery.subquery).is_none()
-                && !is.expr.column_refs().is_empty()
-                && is.subquery.outer_ref_columns.is_empty() =>
+        Expr::InSubquery(in_subquery)
+            if in_subquery.negated
+                && !has_exactly_one_row(&in_subquery.subquery.subquery)
+                && constant_column(&in_subquery.subquery.subquery).is_none()
+                && !in_subquery.expr.column_refs().is_empty()
+                && in_subquery.subquery.outer_ref_columns.is_empty() =>
         {
-            Ok(Expr::InSubquery(inside(is, schema)?))
+            Ok(Expr::InSubquery(prepare_in_subquery(in_subquery, schema)?))
         }
-        Expr::InSubquery(is) if joins(&is) => Ok(Expr::InSubquery(inside(is, schema)?)),
+        Expr::InSubquery(in_subquery) if can_become_join(&in_subquery) => {
+            Ok(Expr::InSubquery(prepare_in_subquery(in_subquery, schema)?))
+        }
         Expr::Not(inner) if matches!(&*inner, Expr::InSubquery(_)) => match *inner {
-            Expr::InSubquery(is) => term(Expr::InSubquery(InSubquery { negated: !is.negated, ..is }), schema),
+            Expr::InSubquery(in_subquery) => {
+                rewrite_conjunct(Expr::InSubquery(InSubquery { negated: !in_subquery.negated, ..in_subquery }), schema)
+            }
             other => Ok(not(other)),
         },
-        other => condition(other, schema),
+        other => rewrite_predicate(other, schema),
     }
 }
 
 /// Rewrites a predicate in which null is equivalent to false, so that an IN may return false instead of null.
-fn condition(expr: Expr, schema: &DFSchema) -> Result<Expr> {
+fn rewrite_predicate(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-            let (left, right) = (condition(*left, schema)?, condition(*right, schema)?);
+            let (left, right) = (rewrite_predicate(*left, schema)?, rewrite_predicate(*right, schema)?);
             Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
         }
-        Expr::InSubquery(is) if joins(&is) => Ok(Expr::InSubquery(inside(is, schema)?)),
-        other => Ok(other.transform_up(|e| value(e, schema, false))?.data),
+        Expr::InSubquery(in_subquery) if can_become_join(&in_subquery) => {
+            Ok(Expr::InSubquery(prepare_in_subquery(in_subquery, schema)?))
+        }
+        other => Ok(other.transform_up(|e| subquery_to_value(e, schema, false))?.data),
     }
 }
 
 /// Returns whether DataFusion can safely turn this IN subquery into a join.
-fn joins(is: &InSubquery) -> bool {
-    !is.negated && !one_row(&is.subquery.subquery) && constant(&is.subquery.subquery).is_none()
+fn can_become_join(in_subquery: &InSubquery) -> bool {
+    !in_subquery.negated
+        && !has_exactly_one_row(&in_subquery.subquery.subquery)
+        && constant_column(&in_subquery.subquery.subquery).is_none()
 }
 
 /// Prepares an IN subquery to become a join, and rewrites any subqueries in its left operand.
-fn inside(is: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
-    let expr = is.expr.transform_up(|e| value(e, schema, false))?.data;
-    let subquery = Subquery { subquery: Arc::new(named_apart(rows(&is.subquery), schema)?), ..is.subquery };
-    Ok(InSubquery { expr: Box::new(expr), subquery, ..is })
+fn prepare_in_subquery(in_subquery: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
+    let expr = in_subquery.expr.transform_up(|e| subquery_to_value(e, schema, false))?.data;
+    let subquery = Subquery {
+        subquery: Arc::new(with_unique_column_name(unordered_plan(&in_subquery.subquery), schema)?),
+        ..in_subquery.subquery
+    };
+    Ok(InSubquery { expr: Box::new(expr), subquery, ..in_subquery })
 }
 
 /// Gives the column of an IN subquery a unique name. DataFusion looks up both operands among the subquery's columns, so
 /// an unqualified name would be ambiguous.
-fn named_apart(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
+fn with_unique_column_name(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
     if plan.schema().fields().len() != 1 {
         return Ok(plan);
     }
     let (table, field) = plan.schema().qualified_field(0);
-    let taken = outer.iter().any(|(of, other)| of.is_none() && other.name() == field.name());
+    let taken = outer.iter().any(|(qualifier, other)| qualifier.is_none() && other.name() == field.name());
     if field.name() == MEMBER || (table.is_some() && !taken) {
         return Ok(plan);
     }
     // Rename in two projections. DataFusion also looks up the columns that the top projection reads, and a correlated
     // predicate can bring the original name back up.
-    let given = column(&plan).alias("__given");
+    let given = first_column(&plan).alias("__given");
     let plan = LogicalPlan::Projection(Projection::try_new(vec![given], Arc::new(plan))?);
-    let member = column(&plan).alias(MEMBER);
+    let member = first_column(&plan).alias(MEMBER);
     Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
 }
 
 /// Rewrites a subquery expression to a single value. EXISTS is rewritten only if `rewrite_exists` is set, because
 /// DataFusion handles it in predicates.
-fn value(expr: Expr, schema: &DFSchema, exists: bool) -> Result<Transformed<Expr>> {
+fn subquery_to_value(expr: Expr, schema: &DFSchema, rewrite_exists: bool) -> Result<Transformed<Expr>> {
     match expr {
-        Expr::ScalarSubquery(subquery) => only(subquery, schema),
-        Expr::Exists(Exists { subquery, negated }) if one_row(&subquery.subquery) => Ok(Transformed::yes(lit(!negated))),
-        Expr::Exists(Exists { subquery, negated }) if exists => {
-            let found = aggregate(&subquery, bool_or(lit(true)))?;
+        Expr::ScalarSubquery(subquery) => rewrite_scalar_subquery(subquery, schema),
+        Expr::Exists(Exists { subquery, negated }) if has_exactly_one_row(&subquery.subquery) => {
+            Ok(Transformed::yes(lit(!negated)))
+        }
+        Expr::Exists(Exists { subquery, negated }) if rewrite_exists => {
+            let found = aggregate_subquery(&subquery, bool_or(lit(true)))?;
             Ok(Transformed::yes(if negated { found.is_null() } else { found.is_not_null() }))
         }
-        Expr::InSubquery(InSubquery { expr, subquery, negated }) if constant(&subquery.subquery).is_some() => {
-            let found = aggregate(&subquery, bool_or(lit(true)))?.is_not_null();
-            let value = constant(&subquery.subquery).cloned().unwrap_or_default().unalias();
-            let is = when(found, binary(*expr, Operator::Eq, value)).otherwise(lit(false))?;
-            Ok(Transformed::yes(if negated { not(is) } else { is }))
+        Expr::InSubquery(InSubquery { expr, subquery, negated }) if constant_column(&subquery.subquery).is_some() => {
+            let found = aggregate_subquery(&subquery, bool_or(lit(true)))?.is_not_null();
+            let value = constant_column(&subquery.subquery).cloned().unwrap_or_default().unalias();
+            let is_member = when(found, binary(*expr, Operator::Eq, value)).otherwise(lit(false))?;
+            Ok(Transformed::yes(if negated { not(is_member) } else { is_member }))
         }
         Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-            let is = compare(*expr, Operator::Eq, SetQuantifier::Any, &subquery, schema)?;
-            Ok(Transformed::yes(if negated { not(is) } else { is }))
+            let is_member = rewrite_quantified_comparison(*expr, Operator::Eq, SetQuantifier::Any, &subquery, schema)?;
+            Ok(Transformed::yes(if negated { not(is_member) } else { is_member }))
         }
         Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => {
-            compare(*expr, op, quantifier, &subquery, schema).map(Transformed::yes)
+            rewrite_quantified_comparison(*expr, op, quantifier, &subquery, schema).map(Transformed::yes)
         }
         other => Ok(Transformed::no(other)),
     }
 }
 
 /// Rewrites a scalar subquery to return the value of its only row.
-fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn rewrite_scalar_subquery(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let outer = subquery.subquery.all_out_ref_exprs();
-    if one_row(&subquery.subquery) {
+    if has_exactly_one_row(&subquery.subquery) {
         return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
     }
-    let far = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
-    if outer.iter().any(far) {
-        return refuse(
+    let is_out_of_scope = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
+    if outer.iter().any(is_out_of_scope) {
+        return reject(
             "a subquery refers to a column that is not in scope at its position",
-            "if the subquery is in ORDER BY, also select that column; if it is inside another subquery, rewrite one of them as a join",
+            "if the subquery is in ORDER BY, also select that column; if it is inside another subquery, rewrite one of \
+             them as a join",
         );
     }
-    let rows = aggregate(&subquery, only_value::only_row().call(vec![column(&subquery.subquery)]))?;
+    let rows = aggregate_subquery(&subquery, scalar_subquery::only_row().call(vec![first_column(&subquery.subquery)]))?;
     // Passing the outer columns keeps `only_value` above the join, so that only the rows that are used can cause an
     // error.
-    let beside = outer.into_iter().filter_map(|e| match e {
+    let outer_columns = outer.into_iter().filter_map(|e| match e {
         Expr::OuterReferenceColumn(_, column) => Some(Expr::Column(column)),
         _ => None,
     });
-    Ok(Transformed::yes(only_value::only_value().call(std::iter::once(rows).chain(beside).collect())))
+    Ok(Transformed::yes(scalar_subquery::only_value().call(std::iter::once(rows).chain(outer_columns).collect())))
 }
 
 /// Rewrites `expr op ANY (subquery)` or `expr op ALL (subquery)`, with SQL semantics for nulls and empty subqueries.
-fn compare(expr: Expr, op: Operator, quantifier: SetQuantifier, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
-    if one_row(&subquery.subquery) {
+fn rewrite_quantified_comparison(
+    expr: Expr,
+    op: Operator,
+    quantifier: SetQuantifier,
+    subquery: &Subquery,
+    schema: &DFSchema,
+) -> Result<Expr> {
+    if has_exactly_one_row(&subquery.subquery) {
         return Ok(binary(expr, op, Expr::ScalarSubquery(subquery.clone())));
     }
     let any = quantifier == SetQuantifier::Any;
-    let least = || aggregate(subquery, extremes::min().call(vec![column(&subquery.subquery)]));
-    let most = || aggregate(subquery, extremes::max().call(vec![column(&subquery.subquery)]));
+    let minimum = || aggregate_subquery(subquery, min_max_total_order::min().call(vec![first_column(&subquery.subquery)]));
+    let maximum = || aggregate_subquery(subquery, min_max_total_order::max().call(vec![first_column(&subquery.subquery)]));
     // The condition that decides the result regardless of nulls: true for ANY, false for ALL.
     let decides = match (op, any) {
-        (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => binary(expr.clone(), op, least()?),
-        (Operator::Gt | Operator::GtEq, false) | (Operator::Lt | Operator::LtEq, true) => binary(expr.clone(), op, most()?),
-        (Operator::Eq, true) | (Operator::NotEq, false) => equal(&expr, subquery, schema)?,
+        (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => binary(expr.clone(), op, minimum()?),
+        (Operator::Gt | Operator::GtEq, false) | (Operator::Lt | Operator::LtEq, true) => binary(expr.clone(), op, maximum()?),
+        (Operator::Eq, true) | (Operator::NotEq, false) => has_equal_row(&expr, subquery, schema)?,
         (Operator::Eq, false) | (Operator::NotEq, true) => {
-            binary(expr.clone(), Operator::NotEq, least()?).or(binary(expr.clone(), Operator::NotEq, most()?))
+            binary(expr.clone(), Operator::NotEq, minimum()?).or(binary(expr.clone(), Operator::NotEq, maximum()?))
         }
-        _ => return refuse(format!("`{op}` with ANY or ALL over a subquery is not supported yet"), "write EXISTS (SELECT …)"),
+        _ => return reject(format!("`{op}` with ANY or ALL over a subquery is not supported yet"), "write EXISTS (SELECT …)"),
     };
     let decides = if !any && !matches!(op, Operator::Eq | Operator::NotEq) { not(decides) } else { decides };
     let unknown = || Expr::Literal(ScalarValue::Boolean(None), None);
     // Null if the subquery is empty, and otherwise whether it contains a null.
-    let nulls = aggregate(subquery, bool_or(column(&subquery.subquery).is_null()))?;
+    let nulls = aggregate_subquery(subquery, bool_or(first_column(&subquery.subquery).is_null()))?;
     let compared = when(expr.is_null(), unknown()).otherwise(lit(!any))?;
     let rest = case(nulls).when(lit(true), unknown()).when(lit(false), compared).otherwise(lit(!any))?;
     when(decides, lit(any)).otherwise(rest)
@@ -261,7 +283,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
 }
 
 /// Returns an expression that is true if a subquery row equals `expr` from the outer query, and null otherwise.
-fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
+fn has_equal_row(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
     let outer = expr.clone().transform_up(|e| match e {
         Expr::Column(column) => {
             let field = Arc::clone(schema.field_from_column(&column)?);
@@ -270,58 +292,58 @@ fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
         other => Ok(Transformed::no(other)),
     })?;
     // The subquery may read the same table as the outer query, so its column needs a name of its own.
-    let members = project(rows(subquery), vec![column(&subquery.subquery).alias(MEMBER)])?;
-    let is_equal = column(&members).eq(outer.data);
+    let members = project(unordered_plan(subquery), vec![first_column(&subquery.subquery).alias(MEMBER)])?;
+    let is_equal = first_column(&members).eq(outer.data);
     let plan = lift_predicates(LogicalPlanBuilder::from(members).filter(is_equal)?.build()?, DuplicateRows::Ignored, schema)?;
-    aggregate(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
+    aggregate_subquery(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
 }
 
 /// Returns a reference to the first column of a subquery.
-fn column(plan: &LogicalPlan) -> Expr {
+fn first_column(plan: &LogicalPlan) -> Expr {
     Expr::Column(Column::from(plan.schema().qualified_field(0)))
 }
 
 /// Returns the subquery's plan without its ORDER BY, which has no effect without LIMIT and would prevent decorrelation.
-fn rows(subquery: &Subquery) -> LogicalPlan {
+fn unordered_plan(subquery: &Subquery) -> LogicalPlan {
     without_order(&subquery.subquery).unwrap_or_else(|| subquery.subquery.as_ref().clone())
 }
 
 /// Returns a scalar subquery that applies the aggregate `function` to all rows of `subquery`.
-fn aggregate(subquery: &Subquery, function: Expr) -> Result<Expr> {
+fn aggregate_subquery(subquery: &Subquery, function: Expr) -> Result<Expr> {
     let none: [Expr; 0] = [];
     // The alias keeps the result distinct from the join columns that decorrelation adds.
-    let plan = LogicalPlanBuilder::from(rows(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
+    let plan = LogicalPlanBuilder::from(unordered_plan(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
     let outer_ref_columns = plan.all_out_ref_exprs();
     Ok(Expr::ScalarSubquery(Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: subquery.spans.clone() }))
 }
 
 /// Returns whether the plan returns exactly one row for any input.
-fn one_row(plan: &LogicalPlan) -> bool {
+fn has_exactly_one_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(node) => node.group_expr.is_empty(),
         LogicalPlan::EmptyRelation(node) => node.produce_one_row,
-        LogicalPlan::Projection(node) => one_row(&node.input),
-        LogicalPlan::SubqueryAlias(node) => one_row(&node.input),
-        LogicalPlan::Sort(node) => node.fetch.is_none() && one_row(&node.input),
+        LogicalPlan::Projection(node) => has_exactly_one_row(&node.input),
+        LogicalPlan::SubqueryAlias(node) => has_exactly_one_row(&node.input),
+        LogicalPlan::Sort(node) => node.fetch.is_none() && has_exactly_one_row(&node.input),
         _ => false,
     }
 }
 
 /// Returns the plan's first column if it is the same in every row. DataFusion cannot join on such a column.
-fn constant(plan: &LogicalPlan) -> Option<&Expr> {
+fn constant_column(plan: &LogicalPlan) -> Option<&Expr> {
     match plan {
-        LogicalPlan::Projection(node) => node.expr.first().filter(|e| !reads_a_row(e)),
-        LogicalPlan::SubqueryAlias(node) => constant(&node.input),
-        LogicalPlan::Sort(node) => constant(&node.input),
-        LogicalPlan::Limit(node) => constant(&node.input),
-        LogicalPlan::Distinct(Distinct::All(input)) => constant(input),
+        LogicalPlan::Projection(node) => node.expr.first().filter(|e| !reads_column(e)),
+        LogicalPlan::SubqueryAlias(node) => constant_column(&node.input),
+        LogicalPlan::Sort(node) => constant_column(&node.input),
+        LogicalPlan::Limit(node) => constant_column(&node.input),
+        LogicalPlan::Distinct(Distinct::All(input)) => constant_column(input),
         _ => None,
     }
 }
 
 /// Returns whether an expression reads a column, possibly from within a subquery. All subqueries of a SELECT list are
 /// scalar at this point.
-fn reads_a_row(expr: &Expr) -> bool {
+fn reads_column(expr: &Expr) -> bool {
     let reads = |e: &Expr| match e {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,
         Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),

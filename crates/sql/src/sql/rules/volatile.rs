@@ -4,10 +4,10 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 
-use super::refuse;
+use super::reject;
 
 /// Functions whose result depends on the file layout or the build.
-const OF_THE_PLACE: [&str; 3] = ["input_file_name", "file_row_index", "version"];
+const ENVIRONMENT_FUNCTIONS: [&str; 3] = ["input_file_name", "file_row_index", "version"];
 
 /// Returns an error if the plan or a subquery calls a function whose result does not depend only on its arguments.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
@@ -25,15 +25,15 @@ fn check_node(expr: &Expr) -> Result<TreeNodeRecursion> {
         Expr::WindowFunction(f) => (f.fun.name(), f.fun.signature().volatility),
         _ => return Ok(TreeNodeRecursion::Continue),
     };
-    if OF_THE_PLACE.contains(&name) {
-        return refuse(
+    if ENVIRONMENT_FUNCTIONS.contains(&name) {
+        return reject(
             format!("`{name}()` depends on the file layout or the program version"),
             "store that information in a column of the data instead",
         );
     }
     match volatility {
         Volatility::Immutable => Ok(TreeNodeRecursion::Continue),
-        Volatility::Stable | Volatility::Volatile => refuse(
+        Volatility::Stable | Volatility::Volatile => reject(
             format!("`{name}()` is nondeterministic"),
             "use hash_random(seed, key, …), which returns numbers in [0, 1) that depend only on the seed and the key columns",
         ),

@@ -17,13 +17,13 @@ use datafusion::logical_expr::{
     WindowFunctionDefinition, cast, when,
 };
 
-use super::aggregates::{Kind, kind};
-use super::refuse;
-use super::ties::break_by_columns;
-use super::wanted::{Wanted, of_inputs};
-use crate::functions::kept::keep;
-use crate::functions::{ascending, extremes};
-use crate::optimizer::restore;
+use super::aggregates::{AggregateClass, classify_aggregate};
+use super::reject;
+use super::required_columns::{RequiredColumns, required_input_columns};
+use super::tie_breaking::break_ties_by_columns;
+use crate::functions::{min_max_total_order, sorted_distinct_agg};
+use crate::optimizer::restore_schema;
+use crate::workarounds::window_ignore_nulls::with_null_treatment;
 
 /// Window functions that number rows or select one.
 const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
@@ -31,9 +31,9 @@ const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_valu
 const BY_PEERS: [&str; 4] = ["cume_dist", "dense_rank", "percent_rank", "rank"];
 
 /// The ordering requirement of a window function.
-enum Needs {
+enum OrderRequirement {
     /// No requirement: the function is defined in terms of peers.
-    Nothing,
+    Unconstrained,
     /// A total order, for any frame.
     Total,
     /// A total order if the frame is a bounded ROWS frame.
@@ -41,15 +41,15 @@ enum Needs {
 }
 
 /// Applies the rules to a window node. `required` holds the output columns that are read.
-pub(super) fn rewrite(node: Window, wanted: &Wanted) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn rewrite(node: Window, required: &RequiredColumns) -> Result<Transformed<LogicalPlan>> {
     let plan = LogicalPlan::Window(node);
-    let wanted = of_inputs(&plan, wanted).pop().unwrap_or(Wanted::All);
+    let required = required_input_columns(&plan, required).pop().unwrap_or(RequiredColumns::All);
     let LogicalPlan::Window(node) = plan else { return Ok(Transformed::no(plan)) };
     let names = NamePreserver::new_for_projection();
     let mut exprs = Vec::with_capacity(node.window_expr.len());
     for expr in &node.window_expr {
         let saved = names.save(expr);
-        exprs.push(saved.restore(function(expr.clone(), &node, &wanted)?));
+        exprs.push(saved.restore(rewrite_call(expr.clone(), &node, &required)?));
     }
     match exprs == node.window_expr {
         true => Ok(Transformed::no(LogicalPlan::Window(node))),
@@ -57,25 +57,25 @@ pub(super) fn rewrite(node: Window, wanted: &Wanted) -> Result<Transformed<Logic
     }
 }
 
-fn function(expr: Expr, node: &Window, wanted: &Wanted) -> Result<Expr> {
+fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result<Expr> {
     let mut call = match expr.unalias() {
         Expr::WindowFunction(call) => call,
         other => return Ok(other),
     };
-    call.params.window_frame = typed(&call.params.window_frame, &call.params.order_by, node.input.schema())?;
-    let total = match needs(&mut call)? {
-        Needs::Nothing => false,
-        Needs::Total => true,
-        Needs::TotalForRows => counts_rows(&call.params.window_frame),
+    call.params.window_frame = with_typed_bounds(&call.params.window_frame, &call.params.order_by, node.input.schema())?;
+    let total = match order_requirement(&mut call)? {
+        OrderRequirement::Unconstrained => false,
+        OrderRequirement::Total => true,
+        OrderRequirement::TotalForRows => is_bounded_rows_frame(&call.params.window_frame),
     };
     if total {
-        order(&mut call, node, wanted)?;
+        make_order_total(&mut call, node, required)?;
     }
-    slide(&mut call)?;
-    carry(&mut call)?;
+    adapt_for_sliding_frame(&mut call)?;
+    inline_call_options(&mut call)?;
     match (call.fun.name(), call.params.distinct) {
-        ("array_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::array()),
-        ("string_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(ascending::string()),
+        ("array_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(sorted_distinct_agg::sorted_array_agg()),
+        ("string_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(sorted_distinct_agg::sorted_string_agg()),
         _ => {}
     }
     Ok(Expr::WindowFunction(call))
@@ -85,12 +85,12 @@ fn function(expr: Expr, node: &Window, wanted: &Wanted) -> Result<Expr> {
 ///
 /// A frame derives from its end bound whether it looks ahead, and assumes so while that bound is a string. The plan
 /// that a worker deserializes would then differ from the original.
-fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Result<WindowFrame> {
+fn with_typed_bounds(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Result<WindowFrame> {
     let kind = match (frame.units, order_by.first()) {
         (WindowFrameUnits::Range, Some(first)) => match first.expr.get_type(schema)? {
             kind if kind.is_numeric() => kind,
             DataType::Struct(_) | DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
-                return by_peers(frame, first);
+                return to_groups_frame(frame, first);
             }
             kind if kind.is_temporal() => return with_intervals(frame, first, &kind),
             _ => return Ok(frame.clone()),
@@ -121,7 +121,7 @@ fn with_intervals(frame: &WindowFrame, key: &SortExpr, key_type: &DataType) -> R
             Err(_) => text.clone(),
             Ok(number) if is_days || number == 0.0 => format!("{text} days"),
             Ok(_) => {
-                return refuse(
+                return reject(
                     format!("the offset {text} of a RANGE frame over `{}` has no unit", key.expr.human_display()),
                     format!("write an interval, as in INTERVAL '{text}' DAY PRECEDING"),
                 );
@@ -140,9 +140,9 @@ fn with_intervals(frame: &WindowFrame, key: &SortExpr, key_type: &DataType) -> R
 }
 
 /// Replaces a RANGE frame over a type without arithmetic, for which DataFusion has none, by the equivalent GROUPS frame.
-fn by_peers(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
-    if compares_values(frame) {
-        return refuse(
+fn to_groups_frame(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
+    if has_value_offset(frame) {
+        return reject(
             format!(
                 "a RANGE frame with an offset needs a number, date or time to order by, but has `{}`",
                 key.expr.human_display()
@@ -160,18 +160,20 @@ fn by_peers(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
 
 /// Handles aggregates that cannot retract rows from a sliding frame, by substituting an equivalent aggregate or
 /// rejecting the call.
-fn slide(call: &mut WindowFunction) -> Result<()> {
+fn adapt_for_sliding_frame(call: &mut WindowFunction) -> Result<()> {
     if call.params.window_frame.start_bound.is_unbounded() {
         return Ok(());
     }
     let name = call.fun.name();
-    let refused = |remedy: &str| refuse(format!("`{name}` over a sliding frame is not supported yet"), remedy);
+    let refused = |remedy: &str| reject(format!("`{name}` over a sliding frame is not supported yet"), remedy);
     let extreme = match name {
-        "bool_and" => extremes::min(),
-        "bool_or" => extremes::max(),
+        "bool_and" => min_max_total_order::min(),
+        "bool_or" => min_max_total_order::max(),
         "approx_distinct" => return refused("write count(DISTINCT x) OVER (…)"),
         "string_agg" => return refused("write array_to_string(array_agg(x) OVER (…), ',')"),
-        "bit_and" | "bit_or" => return refused("start the frame at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)"),
+        "bit_and" | "bit_or" => {
+            return refused("start the frame at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)");
+        }
         _ => return Ok(()),
     };
     call.fun = WindowFunctionDefinition::AggregateUDF(extreme);
@@ -184,10 +186,10 @@ fn slide(call: &mut WindowFunction) -> Result<()> {
 /// Moves IGNORE NULLS into the function and FILTER into its first argument, because plan serialization loses both.
 ///
 /// Aggregates skip nulls, so a row that fails the FILTER can be replaced by null.
-fn carry(call: &mut WindowFunction) -> Result<()> {
+fn inline_call_options(call: &mut WindowFunction) -> Result<()> {
     if let WindowFunctionDefinition::WindowUDF(function) = &call.fun {
         let ignore_nulls = call.params.null_treatment.take() == Some(NullTreatment::IgnoreNulls);
-        call.fun = WindowFunctionDefinition::WindowUDF(keep(function, ignore_nulls));
+        call.fun = WindowFunctionDefinition::WindowUDF(with_null_treatment(function, ignore_nulls));
         return Ok(());
     }
     let Some(filter) = call.params.filter.take() else { return Ok(()) };
@@ -197,63 +199,66 @@ fn carry(call: &mut WindowFunction) -> Result<()> {
             *first = when(*filter, std::mem::take(first)).end()?;
             Ok(())
         }
-        _ => refuse(
+        _ => reject(
             format!("`{name}` with FILTER over a window is not supported yet"),
             "replace the rows that fail the filter with NULL: CASE WHEN … THEN … END",
         ),
     }
 }
 
-fn needs(call: &mut WindowFunction) -> Result<Needs> {
+fn order_requirement(call: &mut WindowFunction) -> Result<OrderRequirement> {
     let name = call.fun.name().to_owned();
     match &call.fun {
         // DataFusion accepts a second argument and ignores it. A constant one has become IGNORE NULLS by now.
-        _ if matches!(name.as_str(), "first_value" | "last_value") && call.params.args.len() > 1 => refuse(
+        _ if matches!(name.as_str(), "first_value" | "last_value") && call.params.args.len() > 1 => reject(
             format!("the second argument of `{name}` must be true or false, but is `{}`", call.params.args[1].human_display()),
             format!("to skip nulls, write {name}(x IGNORE NULLS)"),
         ),
         WindowFunctionDefinition::WindowUDF(_) => match name.as_str() {
-            name if BY_ROW.contains(&name) => Ok(Needs::Total),
-            name if BY_PEERS.contains(&name) => Ok(Needs::Nothing),
-            _ => refuse(format!("the window function `{name}` is not known to be deterministic"), "use a different window function"),
+            name if BY_ROW.contains(&name) => Ok(OrderRequirement::Total),
+            name if BY_PEERS.contains(&name) => Ok(OrderRequirement::Unconstrained),
+            _ => reject(
+                format!("the window function `{name}` is not known to be deterministic"),
+                "use a different window function",
+            ),
         },
-        WindowFunctionDefinition::AggregateUDF(_) => match kind(&name)? {
-            Kind::Commutative => Ok(Needs::TotalForRows),
-            Kind::Ordered => Ok(Needs::Total),
-            Kind::Exact(exact, arguments) => {
+        WindowFunctionDefinition::AggregateUDF(_) => match classify_aggregate(&name)? {
+            AggregateClass::Commutative => Ok(OrderRequirement::TotalForRows),
+            AggregateClass::Ordered => Ok(OrderRequirement::Total),
+            AggregateClass::Exact(exact, arguments) => {
                 call.fun = WindowFunctionDefinition::AggregateUDF(exact);
                 call.params.args.truncate(arguments);
-                Ok(Needs::TotalForRows)
+                Ok(OrderRequirement::TotalForRows)
             }
         },
     }
 }
 
-fn order(call: &mut WindowFunction, node: &Window, wanted: &Wanted) -> Result<()> {
+fn make_order_total(call: &mut WindowFunction, node: &Window, required: &RequiredColumns) -> Result<()> {
     let name = call.fun.name().to_owned();
     if call.params.order_by.is_empty() {
-        return refuse(
+        return reject(
             format!("`{name}` over a window without ORDER BY depends on the order in which rows arrive"),
             format!("write {name}(…) OVER (PARTITION BY … ORDER BY …)"),
         );
     }
     let framed = !matches!(name.as_str(), "lag" | "lead" | "ntile" | "row_number");
-    if framed && compares_values(&call.params.window_frame) {
-        return refuse(
+    if framed && has_value_offset(&call.params.window_frame) {
+        return reject(
             format!("`{name}` over a RANGE or GROUPS frame with an offset picks arbitrarily among rows that tie"),
             "use a ROWS frame, or min and max instead",
         );
     }
-    break_by_columns(&mut call.params.order_by, node.input.schema(), wanted, &call.params.partition_by)
+    break_ties_by_columns(&mut call.params.order_by, node.input.schema(), required, &call.params.partition_by)
 }
 
 /// Returns whether this is a ROWS frame that does not span the entire partition.
-fn counts_rows(frame: &WindowFrame) -> bool {
+fn is_bounded_rows_frame(frame: &WindowFrame) -> bool {
     frame.units == WindowFrameUnits::Rows && !(frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded())
 }
 
 /// Returns whether this is a RANGE or GROUPS frame with an offset.
-fn compares_values(frame: &WindowFrame) -> bool {
+fn has_value_offset(frame: &WindowFrame) -> bool {
     let offset = |bound: &WindowFrameBound| *bound != WindowFrameBound::CurrentRow && !bound.is_unbounded();
     frame.units != WindowFrameUnits::Rows && (offset(&frame.start_bound) || offset(&frame.end_bound))
 }
@@ -278,7 +283,7 @@ fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     for (_, group) in groups {
         input = Arc::new(LogicalPlan::Window(Window::try_new(group, input)?));
     }
-    restore::columns(Arc::unwrap_or_clone(input), &before)
+    restore_schema::restore_columns(Arc::unwrap_or_clone(input), &before)
 }
 
 /// The sort expressions of a window, each with whether it is a partition key.
@@ -296,26 +301,29 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::session::create_session;
-    use crate::stores::{StoreOptions, Stores};
     use datafusion::common::ScalarValue;
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
 
     #[test]
-    fn every_window_function_of_the_session_has_been_thought_about() {
-        let session = create_session(&Stores::new(StoreOptions::default()).unwrap(), 0);
+    fn every_registered_window_function_is_classified() {
+        let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         for (name, function) in session.state().window_functions() {
-            let known = BY_ROW.contains(&function.name()) || BY_PEERS.contains(&function.name());
-            assert!(known, "{name}");
+            let is_classified = BY_ROW.contains(&function.name()) || BY_PEERS.contains(&function.name());
+            assert!(is_classified, "{name}");
         }
     }
 
     #[test]
-    fn frames_are_told_apart() {
+    fn frames_are_classified() {
         let frame = |units, start| WindowFrame::new_bounds(units, start, WindowFrameBound::CurrentRow);
         let unbounded = || WindowFrameBound::Preceding(ScalarValue::Null);
         let three = || WindowFrameBound::Preceding(ScalarValue::UInt64(Some(3)));
-        assert!(counts_rows(&frame(WindowFrameUnits::Rows, three())) && counts_rows(&frame(WindowFrameUnits::Rows, unbounded())));
-        assert!(!counts_rows(&frame(WindowFrameUnits::Range, three())));
-        assert!(compares_values(&frame(WindowFrameUnits::Groups, three())));
-        assert!(!compares_values(&frame(WindowFrameUnits::Range, unbounded())));
+        assert!(
+            is_bounded_rows_frame(&frame(WindowFrameUnits::Rows, three()))
+                && is_bounded_rows_frame(&frame(WindowFrameUnits::Rows, unbounded()))
+        );
+        assert!(!is_bounded_rows_frame(&frame(WindowFrameUnits::Range, three())));
+        assert!(has_value_offset(&frame(WindowFrameUnits::Groups, three())));
+        assert!(!has_value_offset(&frame(WindowFrameUnits::Range, unbounded())));
     }
 }

@@ -109,7 +109,7 @@ impl InputScope<'_> {
     fn find(&self, column: &Column) -> ValueSources {
         let mut found = ValueSources::default();
         for (qualifier, sources) in self.columns.get(&column.name).into_iter().flatten() {
-            if column.relation.as_ref().zip(qualifier.as_ref()).is_none_or(|(wanted, own)| wanted.resolved_eq(own)) {
+            if column.relation.as_ref().zip(qualifier.as_ref()).is_none_or(|(wanted, actual)| wanted.resolved_eq(actual)) {
                 found.add(sources);
             }
         }

@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SessionContext;
 use futures::future::BoxFuture;
-use sheaf_job::{Format, Job, JobError, LabelUse, ScoringInput, Table};
+use sheaf_formats::source::StoredView;
+use sheaf_job::{Job, JobError, LabelUse, ScoringInput, TableFormat, TableSpec};
 
 use self::joins::{JoinCounter, JoinSide};
 use self::lineage::ColumnLineage;
@@ -28,10 +29,9 @@ use self::predicates::PredicateCounter;
 use self::tables::TableComparison;
 use self::usage::{ColumnSet, QueryUsage, columns_of};
 use super::bundles::{ColumnBundles, only_passes_bundles};
-use super::catalog::{Names, Scope};
-use super::{TableShape, ViewText, history, plan_as_written, view_texts, whole_table};
+use super::catalog::{QueryScope, ViewRegistry};
+use super::{SqlTable, SqlView, history, plan_as_written, select_all_sql, to_sql_views};
 use crate::deadline;
-use crate::source::View;
 
 /// The name under which the job's own query becomes a view, if output columns are removed from it.
 const PREPARED: &str = "prepared";
@@ -44,25 +44,25 @@ pub struct JobQuery {
     /// The text of the query.
     pub text: String,
     /// The views that the query may read.
-    pub views: Vec<ViewText>,
+    pub views: Vec<SqlView>,
 }
 
 impl JobQuery {
     /// Returns the job's query. Without `prepare`, it selects the job's last table.
     pub fn new(job: &Job) -> Result<Self, JobError> {
         let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
-        let view = |table: &Table| Some(View { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
-        let views = view_texts(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
+        let view = |table: &TableSpec| Some(StoredView { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
+        let views = to_sql_views(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
         Ok(match &job.prepare {
             Some(text) => Self { path: "prepare".to_owned(), text: text.clone(), views },
-            None => Self { path: format!("tables.{}", last.name), text: whole_table(&last.name), views },
+            None => Self { path: format!("tables.{}", last.name), text: select_all_sql(&last.name), views },
         })
     }
 }
 
 /// The outcome of [`adapt`], apart from the rewritten query.
 #[derive(Default)]
-pub struct Adaptation {
+pub struct ScoringAdaptation {
     /// Warnings about the tables.
     pub warnings: Vec<String>,
     /// The query with only the filter removals and outer joins applied, if a filter was removed. Files must be pruned
@@ -78,48 +78,48 @@ pub struct Adaptation {
 pub fn adapt<'a>(
     session: &'a SessionContext,
     job: &'a Job,
-    (tables, formats): (&'a [TableShape], &'a [Format]),
+    (tables, formats): (&'a [SqlTable], &'a [TableFormat]),
     query: &'a mut JobQuery,
     now_ns: i64,
-) -> BoxFuture<'a, Adaptation> {
+) -> BoxFuture<'a, ScoringAdaptation> {
     Box::pin(async move {
-        let Some(input) = job.scoring.as_deref() else { return Adaptation::default() };
+        let Some(input) = job.scoring.as_deref() else { return ScoringAdaptation::default() };
         // The model's query is the job's own, or a view that the job's query filters or joins.
         let model_view = query.views.iter().rposition(|view| view.sql == input.query).filter(|_| query.text != input.query);
         if model_view.is_none() && query.text != input.query {
-            return Adaptation::default();
+            return ScoringAdaptation::default();
         }
         let visible = model_view.unwrap_or(query.views.len());
-        let compare = |(at, table): (usize, &'a TableShape)| {
+        let compare = |(at, table): (usize, &'a SqlTable)| {
             let trained = input.tables.iter().find(|trained| trained.name == table.name)?;
             Some(TableComparison::new(trained, table, formats.get(at).copied()))
         };
         let compared: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
 
         let mut counter = PredicateCounter::default();
-        let marked_views: Vec<ViewText> =
-            query.views[..visible].iter().map(|view| ViewText { sql: counter.mark(&view.sql), ..view.clone() }).collect();
+        let marked_views: Vec<SqlView> =
+            query.views[..visible].iter().map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() }).collect();
         let marked = counter.mark(&input.query);
         let marked = JobQuery { path: String::new(), text: marked, views: marked_views };
         let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked) };
         let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
         if !may_drop_filters && join_count == 0 && !compared.iter().any(TableComparison::differs) {
-            return Adaptation::default();
+            return ScoringAdaptation::default();
         }
-        let training_shape = |table: &TableShape| {
+        let training_shape = |table: &SqlTable| {
             compared
                 .iter()
-                .find(|known| known.name() == table.name)
+                .find(|comparison| comparison.name() == table.name)
                 .map_or_else(|| table.clone(), TableComparison::training_shape)
         };
-        let shapes: Vec<TableShape> = tables.iter().map(training_shape).collect();
+        let shapes: Vec<SqlTable> = tables.iter().map(training_shape).collect();
         let Ok(plan) = plan_views(session, job, &shapes, &marked, now_ns).await else {
-            return Adaptation::default();
+            return ScoringAdaptation::default();
         };
 
         let lineage = ColumnLineage::trace(&plan);
         let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
-        let usage = QueryUsage::analyse(&lineage, input, &job.columns, &absent);
+        let usage = QueryUsage::analyze(&lineage, input, &job.columns, &absent);
         let mut label_joins = BTreeMap::new();
         for side in [JoinSide::Left, JoinSide::Right] {
             let is_candidate = lineage.joins.iter().any(|join| join.is_inner && usage.supplies_label(join, side));
@@ -129,7 +129,7 @@ pub fn adapt<'a>(
                 make_outer_joins(&mut trial, None, &BTreeMap::from([(number, side)]));
                 let Ok(plan) = plan_views(session, job, &shapes, &trial, now_ns).await else { continue };
                 let changed = ColumnLineage::trace(&plan);
-                if is_label_join(&lineage, &changed, &QueryUsage::analyse(&changed, input, &job.columns, &absent), side) {
+                if is_label_join(&lineage, &changed, &QueryUsage::analyze(&changed, input, &job.columns, &absent), side) {
                     label_joins.insert(number, side);
                 }
             }
@@ -139,15 +139,15 @@ pub fn adapt<'a>(
         remove_filters(query, model_view, &usage.label_filters);
         let unfiltered = (!usage.label_filters.is_empty()).then(|| query.clone());
         // Without SQL of its own, the query names no column that would need a placeholder.
-        let has_sql = tables.iter().all(|table| input.query != whole_table(&table.name));
+        let has_sql = tables.iter().all(|table| input.query != select_all_sql(&table.name));
         if let Some(list) = select_list(&lineage, &usage, &absent, input, job).filter(|_| has_sql) {
             select_from_model_query(query, model_view, &list);
         }
         let mut warnings = Vec::new();
-        let converting: Vec<ViewText> =
+        let converting: Vec<SqlView> =
             compared.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
         query.views.splice(..0, converting);
-        Adaptation { warnings, unfiltered }
+        ScoringAdaptation { warnings, unfiltered }
     })
 }
 
@@ -155,28 +155,29 @@ pub fn adapt<'a>(
 async fn plan_views(
     session: &SessionContext,
     job: &Job,
-    tables: &[TableShape],
+    tables: &[SqlTable],
     query: &JobQuery,
     now_ns: i64,
 ) -> Result<LogicalPlan, JobError> {
     let bundles = ColumnBundles::choose(tables, &query.views, &query.text);
     if bundles.is_some()
-        && let Ok(plan) = deadline::limit(plan_in_scope(Scope::new(session, tables, bundles)?, job, query, now_ns)).await
+        && let Ok(plan) =
+            deadline::with_deadline(plan_in_scope(QueryScope::new(session, tables, bundles)?, job, query, now_ns)).await
         && only_passes_bundles(&plan)
     {
         return Ok(plan);
     }
-    deadline::limit(plan_in_scope(Scope::new(session, tables, None)?, job, query, now_ns)).await
+    deadline::with_deadline(plan_in_scope(QueryScope::new(session, tables, None)?, job, query, now_ns)).await
 }
 
-async fn plan_in_scope(mut scope: Scope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
-    let known = Names::default();
+async fn plan_in_scope(mut scope: QueryScope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
+    let view_info = ViewRegistry::default();
     for view in &query.views {
         let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
-        let (plan, ..) = plan_as_written(&scope, &known, &view_sql, &job.params, now_ns, &view.path).await?;
+        let (plan, ..) = plan_as_written(&scope, &view_info, &view_sql, &job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &known, &query.text, &job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &view_info, &query.text, &job.params, now_ns, "").await?.0)
 }
 
 /// Returns the SQL of the model's query and of the views before it, in the order of the job.
@@ -248,12 +249,12 @@ fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list
     match model_view {
         Some(at) => {
             let view = &query.views[at];
-            let projected = ViewText { sql: select(&view.name), again: true, ..view.clone() };
+            let projected = SqlView { sql: select(&view.name), replaces_existing: true, ..view.clone() };
             query.views.insert(at + 1, projected);
         }
         None => {
             let sql = std::mem::replace(&mut query.text, select(PREPARED));
-            query.views.push(ViewText { name: PREPARED.to_owned(), sql, path: query.path.clone(), again: true });
+            query.views.push(SqlView { name: PREPARED.to_owned(), sql, path: query.path.clone(), replaces_existing: true });
         }
     }
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{Expr, Statement, Value, ValueWithSpan, VisitorMut};
 use sheaf_job::history::HistorySpec;
 
-use crate::sql::text;
+use crate::sql::parse;
 use crate::sql::walk::walk;
 
 /// Applies `change`, which returns whether it changed anything. Unchanged text is returned as it is, so that errors keep
@@ -17,7 +17,7 @@ pub(super) fn rewrite_text(sql: &str, change: impl FnOnce(&mut Statement) -> boo
         return sql.to_owned();
     }
     // The planner reports a syntax error later.
-    let Ok(mut statement) = text::parse(sql, "") else { return sql.to_owned() };
+    let Ok(mut statement) = parse::parse(sql, "") else { return sql.to_owned() };
     if !change(&mut statement) {
         return sql.to_owned();
     }

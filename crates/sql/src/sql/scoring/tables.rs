@@ -4,15 +4,15 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema};
-use sheaf_job::features::Type;
-use sheaf_job::{Format, TrainingTable};
+use sheaf_formats::convert::is_omitted_field;
+use sheaf_formats::types;
+use sheaf_job::features::FeatureType;
+use sheaf_job::{TableFormat, TrainingTable};
 
 use super::quote;
 use super::usage::QueryUsage;
-use crate::convert::is_omitted_field;
 use crate::functions::as_trained;
-use crate::sql::{TableShape, ViewText};
-use crate::types;
+use crate::sql::{SqlTable, SqlView};
 
 /// A new table compared with the table that it replaces.
 pub(super) struct TableComparison<'a> {
@@ -22,11 +22,11 @@ pub(super) struct TableComparison<'a> {
     /// The columns that only the new table has.
     extra: Vec<&'a Field>,
     /// The format of the table's files, or `None` for a stream.
-    format: Option<Format>,
+    format: Option<TableFormat>,
 }
 
 impl<'a> TableComparison<'a> {
-    pub fn new(trained: &'a TrainingTable, table: &'a TableShape, format: Option<Format>) -> Self {
+    pub fn new(trained: &'a TrainingTable, table: &'a SqlTable, format: Option<TableFormat>) -> Self {
         let fields = || table.schema.fields().iter().map(Arc::as_ref);
         let names: HashSet<&String> = trained.columns.iter().map(|(name, _)| name).collect();
         Self {
@@ -53,17 +53,17 @@ impl<'a> TableComparison<'a> {
     }
 
     /// Returns the table as training saw it, followed by the extra columns.
-    pub fn training_shape(&self) -> TableShape {
+    pub fn training_shape(&self) -> SqlTable {
         let field = |(name, kind): &(String, String)| Field::new(name, types::parse(kind).unwrap_or(DataType::Null), true);
         let fields = self.trained.columns.iter().map(field).chain(self.extra.iter().copied().cloned());
-        TableShape { name: self.name().to_owned(), schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), provider: None }
+        SqlTable { name: self.name().to_owned(), schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())), provider: None }
     }
 
     /// Returns the view that takes the place of the table, or `None` if the table can be read as it is.
     ///
     /// With `add_placeholders`, absent columns that scoring does not need are added as nulls, so that the query can still
     /// name them. An absent column that is needed stays absent, and is reported when the query or the model reads it.
-    pub fn build_view(&self, usage: &QueryUsage<'_>, add_placeholders: bool, warnings: &mut Vec<String>) -> Option<ViewText> {
+    pub fn build_view(&self, usage: &QueryUsage<'_>, add_placeholders: bool, warnings: &mut Vec<String>) -> Option<SqlView> {
         let given_names: Vec<&str> = self.given.keys().copied().collect();
         let trained_names: Vec<&str> = self.trained.columns.iter().map(|(name, _)| name.as_str()).collect();
         let (mut items, mut omitted, mut is_changed) = (Vec::new(), Vec::new(), false);
@@ -85,7 +85,7 @@ impl<'a> TableComparison<'a> {
                     "NULL".to_owned()
                 }
                 None if usage.needed.contains(&column)
-                    && self.format == Some(Format::Json)
+                    && self.format == Some(TableFormat::Json)
                     && is_omitted_field(name, &given_names, &trained_names) =>
                 {
                     omitted.push(format!("`{name}`"));
@@ -103,7 +103,7 @@ impl<'a> TableComparison<'a> {
         }
         items.extend(self.extra.iter().map(|field| quote(field.name())));
         let sql = format!("SELECT {} FROM {}", items.join(", "), quote(self.name()));
-        is_changed.then(|| ViewText { name: self.name().to_owned(), sql, path, again: true })
+        is_changed.then(|| SqlView { name: self.name().to_owned(), sql, path, replaces_existing: true })
     }
 }
 
@@ -117,7 +117,9 @@ fn needs_conversion(given: &DataType, trained: &DataType, usage: &QueryUsage<'_>
     let is_wider =
         given.is_signed_integer() && trained.is_signed_integer() && given.primitive_width() > trained.primitive_width();
     // The feature pipeline applies the same conversion to the columns that reach it with a compatible type.
-    let is_compatible = Type::of(trained).zip(Type::of(given)).is_some_and(|(trained, given)| trained.accepts(given));
+    let is_compatible = FeatureType::from_arrow(trained)
+        .zip(FeatureType::from_arrow(given))
+        .is_some_and(|(trained, given)| trained.accepts(given));
     match (usage.needed.contains(&column), usage.computed.contains(&column)) {
         (true, true) => !is_wider && (!is_file || !query_can_read(given, trained, usage.integer_sensitive.contains(&column))),
         (true, false) => !is_compatible,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use sheaf_job::{LabelUse, Roles, ScoringInput};
+use sheaf_job::{ColumnRoles, LabelUse, ScoringInput};
 
 use super::joins::JoinSide;
 use super::lineage::{ColumnLineage, JoinUse, OriginSet, PredicateUse, ValueSources};
@@ -32,7 +32,7 @@ pub(super) struct QueryUsage<'a> {
 
 impl<'a> QueryUsage<'a> {
     /// Analyzes a query. `absent` holds the training columns that the new tables lack.
-    pub fn analyse(lineage: &'a ColumnLineage, input: &ScoringInput, roles: &Roles, absent: &ColumnSet<'_>) -> Self {
+    pub fn analyze(lineage: &'a ColumnLineage, input: &ScoringInput, roles: &ColumnRoles, absent: &ColumnSet<'_>) -> Self {
         let features = sources_of(lineage, &input.features);
         let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));
         let identity = sources_of(lineage, roles.key.iter().chain(&roles.time).chain(&roles.group));
@@ -59,10 +59,10 @@ impl<'a> QueryUsage<'a> {
             predicate.is_null_check || tested.all(is_plain)
         };
         // A predicate in a view that is read twice is dropped only if both uses serve the label.
-        let (dropped, kept): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
+        let (dropped, retained): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
             lineage.predicates.iter().partition(|predicate| input.labels != LabelUse::Required && serves_label(predicate));
         let numbers = |uses: Vec<&PredicateUse>| uses.iter().map(|predicate| predicate.number).collect::<BTreeSet<_>>();
-        let label_filters = &numbers(dropped) - &numbers(kept);
+        let label_filters = &numbers(dropped) - &numbers(retained);
 
         let filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
         let conditions: OriginSet =
@@ -82,10 +82,10 @@ impl<'a> QueryUsage<'a> {
 
     /// Returns whether one side of a join supplies the label and no feature, while the other side supplies features.
     pub fn supplies_label(&self, join: &JoinUse, side: JoinSide) -> bool {
-        let (own, other) = join.split(side);
-        own.may_be_optional
-            && self.label_origins.contains(&own.marker)
-            && !self.feature_origins.contains(&own.marker)
+        let (input, other) = join.split(side);
+        input.may_be_optional
+            && self.label_origins.contains(&input.marker)
+            && !self.feature_origins.contains(&input.marker)
             && self.feature_origins.contains(&other.marker)
     }
 

@@ -11,20 +11,20 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use futures::FutureExt;
 
-use super::super::catalog::Scope;
+use super::super::catalog::QueryScope;
 
 /// A column with its optional table qualifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Column {
+pub(super) struct QualifiedColumn {
     /// The table qualifier, if any.
     pub(super) table: Option<TableReference>,
     /// The column name.
     pub(super) name: String,
 }
 
-impl Column {
+impl QualifiedColumn {
     /// Returns the column as a quoted SQL identifier.
-    pub(super) fn written(&self) -> ast::Expr {
+    pub(super) fn to_sql_expr(&self) -> ast::Expr {
         let quoted = |name: &str| ast::Ident::with_quote('"', name);
         let mut parts = match &self.table {
             None => return ast::Expr::Identifier(quoted(&self.name)),
@@ -38,24 +38,24 @@ impl Column {
 }
 
 /// Resolves columns against the tables, the views and the CTEs in scope for the current query.
-pub(super) struct Known<'a> {
-    scope: &'a Scope,
+pub(super) struct ColumnResolver<'a> {
+    scope: &'a QueryScope,
     /// The CTEs of each enclosing query, outermost first. They have already been rewritten.
     open: Vec<Vec<Cte>>,
     /// The CTEs that have not been visited yet, each with the address of its query.
-    coming: Vec<(*const Query, Cte)>,
+    pending_ctes: Vec<(*const Query, Cte)>,
 }
 
-impl<'a> Known<'a> {
-    pub(super) fn new(scope: &'a Scope) -> Self {
-        Self { scope, open: Vec::new(), coming: Vec::new() }
+impl<'a> ColumnResolver<'a> {
+    pub(super) fn new(scope: &'a QueryScope) -> Self {
+        Self { scope, open: Vec::new(), pending_ctes: Vec::new() }
     }
 
     /// Starts a query whose CTEs will be visited and rewritten in order.
     pub(super) fn begin(&mut self, query: &Query) {
         self.open.push(Vec::new());
         for part in query.with.iter().flat_map(|w| &w.cte_tables) {
-            self.coming.push((std::ptr::from_ref(part.query.as_ref()), part.clone()));
+            self.pending_ctes.push((std::ptr::from_ref(part.query.as_ref()), part.clone()));
         }
     }
 
@@ -63,8 +63,8 @@ impl<'a> Known<'a> {
     pub(super) fn end(&mut self, query: &Query) {
         self.open.pop();
         let address = std::ptr::from_ref(query);
-        if let Some(i) = self.coming.iter().rposition(|(coming, _)| std::ptr::eq(*coming, address)) {
-            let (_, mut part) = self.coming.swap_remove(i);
+        if let Some(i) = self.pending_ctes.iter().rposition(|(pending, _)| std::ptr::eq(*pending, address)) {
+            let (_, mut part) = self.pending_ctes.swap_remove(i);
             *part.query = query.clone();
             self.open.last_mut().into_iter().for_each(|open| open.push(part.clone()));
         }
@@ -81,14 +81,14 @@ impl<'a> Known<'a> {
     }
 
     /// Returns the columns of a FROM clause in order, or `None` if it cannot be planned on its own.
-    pub(super) fn columns(&self, from: &[TableWithJoins]) -> Option<Vec<Column>> {
+    pub(super) fn columns(&self, from: &[TableWithJoins]) -> Option<Vec<QualifiedColumn>> {
         if from.is_empty() {
             return Some(Vec::new());
         }
         let all = || vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())];
-        let mut query = select(all(), from)?;
+        let mut query = build_select(all(), from)?;
         for parts in self.open.iter().rev().filter(|parts| !parts.is_empty()) {
-            let mut around = select(all(), &[])?;
+            let mut around = build_select(all(), &[])?;
             let with_token = AttachedToken::empty();
             around.with = Some(With { with_token, recursive: false, cte_tables: parts.clone() });
             around.body = Box::new(SetExpr::Query(query));
@@ -97,14 +97,16 @@ impl<'a> Known<'a> {
         let statement = Statement::Statement(Box::new(ast::Statement::Query(query)));
         // The catalog is in memory: there is nothing to wait for.
         let plan = self.scope.state.statement_to_plan(statement).now_or_never()?.ok()?;
-        let column =
-            |(table, field): (Option<&TableReference>, &Arc<Field>)| Column { table: table.cloned(), name: field.name().clone() };
+        let column = |(table, field): (Option<&TableReference>, &Arc<Field>)| QualifiedColumn {
+            table: table.cloned(),
+            name: field.name().clone(),
+        };
         Some(plan.schema().iter().map(column).collect())
     }
 }
 
 /// Builds the query `SELECT items FROM from`.
-pub(super) fn select(items: Vec<SelectItem>, from: &[TableWithJoins]) -> Option<Box<Query>> {
+pub(super) fn build_select(items: Vec<SelectItem>, from: &[TableWithJoins]) -> Option<Box<Query>> {
     let parsed = Parser::parse_sql(&GenericDialect {}, "SELECT 1").ok()?;
     let Some(ast::Statement::Query(mut query)) = parsed.into_iter().next() else { return None };
     let SetExpr::Select(select) = query.body.as_mut() else { return None };

@@ -2,39 +2,39 @@
 
 use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
 
-use super::Refused;
+use super::SyntaxRejection;
 
 /// Normalizes the join types of a FROM clause.
-pub(super) fn name(from: &mut [TableWithJoins]) -> Result<(), Refused> {
+pub(super) fn normalize_join_types(from: &mut [TableWithJoins]) -> Result<(), SyntaxRejection> {
     for tables in from {
-        nested(&mut tables.relation)?;
+        normalize_nested_join(&mut tables.relation)?;
         for join in &mut tables.joins {
-            nested(&mut join.relation)?;
-            operator(&mut join.join_operator)?;
+            normalize_nested_join(&mut join.relation)?;
+            normalize_join_operator(&mut join.join_operator)?;
         }
     }
     Ok(())
 }
 
-fn nested(table: &mut TableFactor) -> Result<(), Refused> {
+fn normalize_nested_join(table: &mut TableFactor) -> Result<(), SyntaxRejection> {
     match table {
-        TableFactor::NestedJoin { table_with_joins, .. } => name(std::slice::from_mut(table_with_joins)),
+        TableFactor::NestedJoin { table_with_joins, .. } => normalize_join_types(std::slice::from_mut(table_with_joins)),
         _ => Ok(()),
     }
 }
 
-fn operator(operator: &mut JoinOperator) -> Result<(), Refused> {
+fn normalize_join_operator(operator: &mut JoinOperator) -> Result<(), SyntaxRejection> {
     use JoinOperator as J;
-    let refused = |what: &str, remedy: &str| Err((format!("{what} is not supported yet"), remedy.to_owned()));
+    let reject = |what: &str, remedy: &str| Err((format!("{what} is not supported yet"), remedy.to_owned()));
     match operator {
         J::Semi(on) => *operator = J::LeftSemi(std::mem::replace(on, JoinConstraint::None)),
         J::Anti(on) => *operator = J::LeftAnti(std::mem::replace(on, JoinConstraint::None)),
-        J::CrossJoin(on) if *on != JoinConstraint::None => return refused("CROSS JOIN with ON or USING", "write JOIN"),
-        J::CrossApply => return refused("CROSS APPLY", "write JOIN LATERAL (…) AS name ON true"),
-        J::OuterApply => return refused("OUTER APPLY", "write LEFT JOIN LATERAL (…) AS name ON true"),
-        J::AsOf { .. } => return refused("ASOF JOIN", "join on the key and the time, and keep one row with DISTINCT ON"),
-        J::StraightJoin(_) => return refused("STRAIGHT_JOIN", "write JOIN"),
-        J::ArrayJoin | J::LeftArrayJoin | J::InnerArrayJoin => return refused("ARRAY JOIN", "write CROSS JOIN UNNEST(…)"),
+        J::CrossJoin(on) if *on != JoinConstraint::None => return reject("CROSS JOIN with ON or USING", "write JOIN"),
+        J::CrossApply => return reject("CROSS APPLY", "write JOIN LATERAL (…) AS name ON true"),
+        J::OuterApply => return reject("OUTER APPLY", "write LEFT JOIN LATERAL (…) AS name ON true"),
+        J::AsOf { .. } => return reject("ASOF JOIN", "join on the key and the time, and keep one row with DISTINCT ON"),
+        J::StraightJoin(_) => return reject("STRAIGHT_JOIN", "write JOIN"),
+        J::ArrayJoin | J::LeftArrayJoin | J::InnerArrayJoin => return reject("ARRAY JOIN", "write CROSS JOIN UNNEST(…)"),
         _ => {}
     }
     Ok(())

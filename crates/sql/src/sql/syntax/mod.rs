@@ -13,16 +13,16 @@
 
 mod columns;
 mod joins;
-mod merged;
-mod star;
+mod merged_columns;
+mod named_windows;
 mod using;
 pub(super) mod wide_table;
-mod windows;
+mod wildcard;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use columns::Known;
+use columns::ColumnResolver;
 use datafusion::common::JoinConstraint;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
@@ -30,20 +30,20 @@ use datafusion::sql::sqlparser::ast::{
     self, Distinct, Expr, OrderBy, Query, Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, VisitorMut,
     WildcardAdditionalOptions,
 };
-use merged::Names;
+use merged_columns::MergedColumns;
 use sheaf_job::JobError;
-use using::Tables;
+use using::FromClauseColumns;
 
-use super::catalog::Scope;
+use super::catalog::QueryScope;
 use super::message;
 use super::walk::walk;
 
 /// The message and hint for syntax that cannot be rewritten.
-type Refused = (String, String);
+type SyntaxRejection = (String, String);
 
 /// Rewrites a statement whose parameters are bound.
-pub(super) fn rewrite(statement: &mut ast::Statement, scope: &Scope, path: &str) -> Result<(), JobError> {
-    match walk(statement, &mut Rewrite { known: Known::new(scope) }) {
+pub(super) fn rewrite(statement: &mut ast::Statement, scope: &QueryScope, path: &str) -> Result<(), JobError> {
+    match walk(statement, &mut SyntaxRewriter { resolver: ColumnResolver::new(scope) }) {
         ControlFlow::Continue(()) => Ok(()),
         ControlFlow::Break((what, remedy)) => Err(JobError::at(path, what).hint(remedy)),
     }
@@ -64,69 +64,69 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     }
 }
 
-struct Rewrite<'a> {
-    known: Known<'a>,
+struct SyntaxRewriter<'a> {
+    resolver: ColumnResolver<'a>,
 }
 
-impl VisitorMut for Rewrite<'_> {
-    type Break = Refused;
+impl VisitorMut for SyntaxRewriter<'_> {
+    type Break = SyntaxRejection;
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Refused> {
-        self.known.begin(query);
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SyntaxRejection> {
+        self.resolver.begin(query);
         ControlFlow::Continue(())
     }
 
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Refused> {
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SyntaxRejection> {
         let done = match query.body.as_mut() {
-            SetExpr::Select(select) => self.select(select, query.order_by.as_mut()),
-            body => self.set(body),
+            SetExpr::Select(select) => self.rewrite_select(select, query.order_by.as_mut()),
+            body => self.rewrite_set_expr(body),
         };
-        self.known.end(query);
+        self.resolver.end(query);
         match done {
             Ok(()) => ControlFlow::Continue(()),
-            Err(refused) => ControlFlow::Break(refused),
+            Err(rejection) => ControlFlow::Break(rejection),
         }
     }
 }
 
-impl Rewrite<'_> {
+impl SyntaxRewriter<'_> {
     /// Rewrites the SELECTs of a set operation such as UNION. An ORDER BY after it sees only its output columns.
-    fn set(&mut self, body: &mut SetExpr) -> Result<(), Refused> {
+    fn rewrite_set_expr(&mut self, body: &mut SetExpr) -> Result<(), SyntaxRejection> {
         match body {
-            SetExpr::Select(select) => self.select(select, None),
+            SetExpr::Select(select) => self.rewrite_select(select, None),
             SetExpr::SetOperation { left, right, .. } => {
-                self.set(left)?;
-                self.set(right)
+                self.rewrite_set_expr(left)?;
+                self.rewrite_set_expr(right)
             }
             _ => Ok(()),
         }
     }
 
-    fn select(&mut self, select: &mut Select, order: Option<&mut OrderBy>) -> Result<(), Refused> {
+    fn rewrite_select(&mut self, select: &mut Select, order: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
         if select.flavor == SelectFlavor::FromFirstNoSelect && select.projection.is_empty() {
             select.projection.push(SelectItem::Wildcard(WildcardAdditionalOptions::default()));
         }
-        joins::name(&mut select.from)?;
-        windows::write_out(select)?;
-        let used = select.from.iter().any(using::is_used);
-        if !used && !select.projection.iter().any(star::is_more) {
+        joins::normalize_join_types(&mut select.from)?;
+        named_windows::expand_named_windows(select)?;
+        let has_using = select.from.iter().any(using::has_using_or_natural);
+        if !has_using && !select.projection.iter().any(wildcard::is_modified_wildcard) {
             return Ok(());
         }
-        let Some(tables) = self.tables(select)? else { return Ok(()) };
+        let Some(tables) = self.rewrite_from(select)? else { return Ok(()) };
         let items = std::mem::take(&mut select.projection);
-        select.projection = star::expand(items, &tables, used)?;
-        self.write_names(select, order, &tables);
+        select.projection = wildcard::expand(items, &tables, has_using)?;
+        self.replace_merged_columns(select, order, &tables);
         Ok(())
     }
 
     /// Rewrites the joins of a SELECT and returns their columns. If a table cannot be planned, leaves the SELECT
     /// unchanged for the planner to report.
-    fn tables(&mut self, select: &mut Select) -> Result<Option<Tables>, Refused> {
-        let (mut from, mut all) = (select.from.clone(), Tables::default());
+    fn rewrite_from(&mut self, select: &mut Select) -> Result<Option<FromClauseColumns>, SyntaxRejection> {
+        let (mut from, mut all) = (select.from.clone(), FromClauseColumns::default());
         for i in 0..from.len() {
             let (before, rest) = from.split_at_mut(i);
-            match using::rewrite(before, &mut rest[0], &mut self.known)? {
-                Some(tables) => all = all.with(tables),
+            match using::rewrite(before, &mut rest[0], &mut self.resolver)? {
+                Some(tables) => all = all.concat(tables),
                 None => return Ok(None),
             }
         }
@@ -135,36 +135,36 @@ impl Rewrite<'_> {
     }
 
     /// Replaces references to merged join columns in all clauses of a SELECT.
-    fn write_names(&mut self, select: &mut Select, order: Option<&mut OrderBy>, tables: &Tables) {
-        let mut names = merged::names(&[tables]);
+    fn replace_merged_columns(&mut self, select: &mut Select, order: Option<&mut OrderBy>, tables: &FromClauseColumns) {
+        let mut names = merged_columns::merged_columns(&[tables]);
         if names.is_empty() {
             return;
         }
         for item in &mut select.projection {
             match item {
                 SelectItem::UnnamedExpr(Expr::Identifier(ident)) if names.contains_key(&ident.value) => {
-                    *item = star::selected((ident.value.clone(), names[&ident.value].clone()));
+                    *item = wildcard::to_select_item((ident.value.clone(), names[&ident.value].clone()));
                 }
-                other => merged::replace(other, &names, &mut self.known),
+                other => merged_columns::replace_merged_references(other, &names, &mut self.resolver),
             }
         }
-        merged::replace(&mut select.selection, &names, &mut self.known);
-        merged::replace(&mut select.group_by, &names, &mut self.known);
-        merged::replace(&mut select.having, &names, &mut self.known);
-        merged::replace(&mut select.qualify, &names, &mut self.known);
+        merged_columns::replace_merged_references(&mut select.selection, &names, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.group_by, &names, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.having, &names, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.qualify, &names, &mut self.resolver);
         // In DISTINCT ON and ORDER BY, output column names take precedence.
-        without_outputs(&mut names, select, tables);
+        remove_output_names(&mut names, select, tables);
         if let Some(Distinct::On(on)) = &mut select.distinct {
-            merged::replace(on, &names, &mut self.known);
+            merged_columns::replace_merged_references(on, &names, &mut self.resolver);
         }
         if let Some(order) = order {
-            merged::replace(order, &names, &mut self.known);
+            merged_columns::replace_merged_references(order, &names, &mut self.resolver);
         }
     }
 }
 
 /// Removes the names that are also output columns of the SELECT.
-fn without_outputs(names: &mut Names, select: &Select, tables: &Tables) {
+fn remove_output_names(names: &mut MergedColumns, select: &Select, tables: &FromClauseColumns) {
     let mut outputs = BTreeSet::new();
     for item in &select.projection {
         match item {
@@ -184,12 +184,12 @@ fn without_outputs(names: &mut Names, select: &Select, tables: &Tables) {
 }
 
 /// Collects the SELECTs of a query body.
-fn selects<'q>(body: &'q SetExpr, found: &mut Vec<&'q Select>) {
+fn collect_selects<'q>(body: &'q SetExpr, found: &mut Vec<&'q Select>) {
     match body {
         SetExpr::Select(select) => found.push(select),
         SetExpr::SetOperation { left, right, .. } => {
-            selects(left, found);
-            selects(right, found);
+            collect_selects(left, found);
+            collect_selects(right, found);
         }
         _ => {}
     }

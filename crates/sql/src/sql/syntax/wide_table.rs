@@ -11,14 +11,14 @@ use std::sync::Arc;
 use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectItem, SetExpr, Statement, TableFactor, Value};
+use sheaf_formats::types::WIDE_COLUMNS;
 
-use crate::sql::catalog::Scope;
-use crate::sql::walk::expressions;
-use crate::types::WIDE_COLUMNS;
+use crate::sql::catalog::QueryScope;
+use crate::sql::walk::visit_expressions;
 
 /// Replaces the `*` of a statement of this form by a constant, and returns whether it did. If so, the plan of the statement must
 /// go through [`remove_projection`].
-pub(in crate::sql) fn replace_wildcard(statement: &mut Statement, scope: &Scope) -> bool {
+pub(in crate::sql) fn replace_wildcard(statement: &mut Statement, scope: &QueryScope) -> bool {
     let Statement::Query(query) = statement else { return false };
     let Query { with: None, order_by: None, body, pipe_operators, .. } = query.as_mut() else { return false };
     let SetExpr::Select(select) = body.as_mut() else { return false };
@@ -50,11 +50,11 @@ fn is_plain_wildcard(select: &Select) -> bool {
     is_wildcard && is_ungrouped && !has_clauses && select.distribute_by.is_empty()
 }
 
-fn reads_wide_table(select: &Select, scope: &Scope) -> bool {
+fn reads_wide_table(select: &Select, scope: &QueryScope) -> bool {
     let [from] = &select.from[..] else { return false };
     let TableFactor::Table { name, args: None, .. } = &from.relation else { return false };
     let [name] = &name.0[..] else { return false };
-    let table = name.as_ident().and_then(|name| scope.columns.iter().find(|(known, _)| *known == name.value));
+    let table = name.as_ident().and_then(|name| scope.columns.iter().find(|(table_name, _)| *table_name == name.value));
     from.joins.is_empty() && table.is_some_and(|(_, schema)| schema.fields().len() >= WIDE_COLUMNS)
 }
 
@@ -64,5 +64,5 @@ fn has_subquery(select: &mut Select) -> bool {
         Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. } => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     };
-    select.selection.as_mut().is_some_and(|condition| expressions(condition, find).is_break())
+    select.selection.as_mut().is_some_and(|condition| visit_expressions(condition, find).is_break())
 }

@@ -1,0 +1,369 @@
+//! Data preview: `sheaf data head` and `sheaf data schema`.
+//!
+//! Shows the rows or columns of any table that a job can read, or of a job's prepared data or features. Runs in this
+//! process, without a cluster.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use sheaf_dataflow::inspect::{self, TableInfo};
+use sheaf_dataflow::preview::{self, FeaturePreview, PreviewError, PreviewSample, StageColumn};
+use sheaf_dataflow::query::QueryRows;
+use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
+use sheaf_job::{CsvOptions, Job, JobError, TableFormat as FileFormat, TableSpec};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::pin_now;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
+
+use super::result_writer::{ResultSummary, ResultWriter};
+use super::scoring_input::implicit_root;
+use super::setup::LoadedJobFile;
+use super::{print, print_json, print_warning, setup};
+use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, OutputFormat, PreviewArgs, PreviewStage, PreviewStageArgs};
+use crate::failure::CommandError;
+use crate::render::escape::{escape_message, escape_value};
+use crate::render::{ColumnAlign, OutputStyle, format, table};
+
+/// Default for `--fit-rows`: feature steps are fitted on the training rows among this many prepared rows.
+const DEFAULT_FIT_ROWS: u64 = 100_000;
+
+/// Maximum size of a JSON file that is checked for being a job file.
+const MAX_JOB_FILE_BYTES: usize = 1 << 20;
+
+/// Shows the first rows.
+pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
+    let began = std::time::Instant::now();
+    let mut writer = ResultWriter::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
+    let data = PreviewData::open(&args.look)?;
+    let mut rows = match requested_stage(&args.after)? {
+        Some(PreviewStage::Prepare) => data.prepared_rows(args.rows).await?,
+        Some(PreviewStage::Features) => data.fit_features(&args.after).await?.rows(args.rows as usize, &data)?,
+        None => {
+            let table = data.table(args.look.table.as_deref(), "--table NAME or --after prepare")?;
+            let head =
+                inspect::preview_table(&data.stores, &table, args.rows as usize).await.map_err(|e| data.report_error(e))?;
+            if !head.unreadable.is_empty() {
+                let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.kind)).collect();
+                eprintln!("omitted columns with unsupported types: {}", escape_value(&names.join(", ")));
+            }
+            head.rows
+        }
+    };
+    let count = write_rows(&mut rows, &mut writer, &data).await?;
+    rows.warnings.iter().for_each(|warning| print_warning(warning));
+    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: began.elapsed().as_secs_f64() })?;
+    Ok(ExitReason::Done)
+}
+
+/// Writes all rows to `writer` and returns their number.
+async fn write_rows(rows: &mut QueryRows, writer: &mut ResultWriter, data: &PreviewData) -> Result<u64, CommandError> {
+    writer.start(&rows.schema)?;
+    let mut count = 0;
+    while let Some(batch) = rows.next().await.map_err(|e| data.report_error(e))? {
+        count += batch.num_rows() as u64;
+        writer.add(&batch)?;
+    }
+    Ok(count)
+}
+
+/// Shows the columns and their types.
+pub async fn schema(args: DataSchemaArgs) -> Result<ExitReason, CommandError> {
+    let data = PreviewData::open(&args.look)?;
+    match requested_stage(&args.after)? {
+        Some(PreviewStage::Prepare) => return print_stage_columns(&args, &data.prepared_columns().await?, None),
+        Some(PreviewStage::Features) => {
+            let features = data.fit_features(&args.after).await?;
+            return print_stage_columns(&args, &features.0.columns, Some(&features));
+        }
+        None => {}
+    }
+    let table = data.table(args.look.table.as_deref(), "--table NAME, or --after prepare")?;
+    let info = inspect::inspect_table(&data.stores, &table).await.map_err(|e| data.report_error(e))?;
+    match args.output {
+        OutputFormat::Json => {
+            let mut value = serde_json::to_value(&info).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
+            value["path"] = json!(table.path);
+            print_json(&value)
+        }
+        OutputFormat::Table => {
+            info.warnings.iter().for_each(|warning| print_warning(warning));
+            print(&escape_message(&render_table_info(&table.path, &info, &OutputStyle::stdout())))
+        }
+    }
+}
+
+/// Prints the columns of a job's prepared data or features.
+fn print_stage_columns(
+    args: &DataSchemaArgs,
+    columns: &[StageColumn],
+    features: Option<&PreviewedFeatures>,
+) -> Result<ExitReason, CommandError> {
+    match args.output {
+        OutputFormat::Json => {
+            let mut value = json!({"columns": columns});
+            if let Some(PreviewedFeatures(preview)) = features {
+                value["fitted_over"] = json!(preview.fitted);
+                value["warnings"] = json!(preview.warnings);
+            }
+            print_json(&value)
+        }
+        OutputFormat::Table => {
+            features.iter().for_each(|features| features.print_fit_summary());
+            print(&render_stage_columns(columns, &OutputStyle::stdout()))
+        }
+    }
+}
+
+fn render_stage_columns(columns: &[StageColumn], look: &OutputStyle) -> String {
+    let encoded = columns.iter().any(|column| !column.encoding.is_empty());
+    let mut heads = vec![("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("role", ColumnAlign::Left)];
+    heads.extend(encoded.then_some(("encoding", ColumnAlign::Left)));
+    let line = |column: &StageColumn| {
+        let mut line = vec![column.name.clone(), column.kind.clone(), column.role.clone()];
+        line.extend(encoded.then(|| column.encoding.clone()));
+        line
+    };
+    table(look, &heads, &columns.iter().map(line).collect::<Vec<_>>())
+}
+
+/// Returns the requested stage, after checking that `--fit-rows` applies to it.
+fn requested_stage(after: &PreviewStageArgs) -> Result<Option<PreviewStage>, CommandError> {
+    match (after.stage, after.fit_rows) {
+        (Some(PreviewStage::Features), _) | (_, None) => Ok(after.stage),
+        (_, Some(_)) => Err(CommandError::usage("--fit-rows can only be used with --after features")),
+    }
+}
+
+/// The feature matrix of a job's first rows.
+struct PreviewedFeatures(FeaturePreview);
+
+impl PreviewedFeatures {
+    /// Returns the first rows of the matrix, and reports which rows the steps were fitted on.
+    fn rows(&self, rows: usize, data: &PreviewData) -> Result<QueryRows, CommandError> {
+        let rows = self.0.head(rows).map_err(|e| data.report_preview_error(e))?;
+        self.print_fit_summary();
+        Ok(rows)
+    }
+
+    /// Prints which rows the steps were fitted on, and any warnings, to standard error.
+    fn print_fit_summary(&self) {
+        eprintln!("{}", fit_summary(&self.0.fitted));
+        self.0.warnings.iter().for_each(|warning| print_warning(warning));
+    }
+}
+
+fn fit_summary(fitted: &PreviewSample) -> String {
+    let rows = format::count(fitted.rows);
+    match (fitted.training_rows, fitted.more) {
+        (None, _) => "no feature step needed fitting".to_owned(),
+        (Some(training), false) => format!("steps fitted on all {} training rows", format::count(training)),
+        (Some(training), true) => format!(
+            "steps fitted on the {} training rows among the first {rows} prepared rows (--fit-rows); the job uses all rows",
+            format::count(training)
+        ),
+    }
+}
+
+/// Renders a table's format and size, followed by one line per column.
+fn render_table_info(path: &str, info: &TableInfo, look: &OutputStyle) -> String {
+    let kind = info.format.title();
+    let pluralize = |n: u64, what: &str| format!("{} {what}{}", format::count(n), if n == 1 { "" } else { "s" });
+    let mut facts =
+        vec![kind.to_owned(), pluralize(info.files as u64, "file"), pluralize(info.rows, "row"), format::bytes(info.bytes)];
+    facts.extend(info.row_groups.map(|groups| pluralize(groups as u64, "row group")));
+    let heads = [("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("nulls", ColumnAlign::Right)];
+    let line = |column: &inspect::ColumnInfo| {
+        let kind = if column.readable { column.kind.clone() } else { format!("{} (unsupported SQL type)", column.kind) };
+        vec![column.name.clone(), kind, column.nulls.map_or_else(|| "?".to_owned(), format::count)]
+    };
+    let lines: Vec<_> = info.columns.iter().map(line).collect();
+    format!("{path}\n{}\n\n{}", facts.join(", "), table(look, &heads, &lines))
+}
+
+/// The data to preview, with the object stores to read it from.
+struct PreviewData {
+    stores: StoreRegistry,
+    source: PreviewSource,
+}
+
+enum PreviewSource {
+    /// A table given by its path.
+    Path(Box<TableSpec>),
+    /// A job file.
+    Job(Box<LoadedJobFile>),
+}
+
+impl PreviewData {
+    fn open(args: &PreviewArgs) -> Result<Self, CommandError> {
+        let (source, mut roots) = if is_job_file(&args.path) { job_source(args)? } else { path_source(args)? };
+        roots.extend(args.roots.allow_root.iter().cloned());
+        Ok(Self { stores: setup::open_stores(setup::read_options(&roots)?)?, source })
+    }
+
+    /// Returns the selected table. `choices` lists the flags that select one, for the error message.
+    fn table(&self, name: Option<&str>, choices: &str) -> Result<TableSpec, CommandError> {
+        let loaded = match &self.source {
+            PreviewSource::Path(table) => return Ok(table.as_ref().clone()),
+            PreviewSource::Job(loaded) => loaded,
+        };
+        let tables = &loaded.file.job.tables;
+        let names = || tables.iter().map(|table| table.name.as_str()).collect::<Vec<_>>().join(", ");
+        let table = match (name, tables.as_slice()) {
+            (None, [only]) => only,
+            (None, _) => return Err(CommandError::usage(format!("the job has several tables; specify {choices} ({})", names()))),
+            (Some(name), _) => tables
+                .iter()
+                .find(|table| table.name == name)
+                .ok_or_else(|| CommandError::usage(format!("the job has no table `{name}`; available tables: {}", names())))?,
+        };
+        if table.sql.is_some() {
+            let hint =
+                format!("query it with sheaf sql \"SELECT * FROM {} LIMIT …\", or preview the tables that it reads", table.name);
+            let error =
+                JobError::at(format!("tables.{}", table.name), "cannot preview a view because it has no files").hint(hint);
+            return Err(self.report_error(error.into()));
+        }
+        Ok(table.clone())
+    }
+
+    /// Returns the job with `$now` fixed to the current time, and that time in nanoseconds.
+    fn job(&self) -> Result<(Job, i64), CommandError> {
+        let PreviewSource::Job(loaded) = &self.source else {
+            return Err(CommandError::usage("--after can only be used with a job file"));
+        };
+        let (mut job, now_ns) = (loaded.file.job.clone(), setup::now_ns());
+        pin_now(&mut job, now_ns);
+        Ok((job, now_ns))
+    }
+
+    /// Returns an in-process query runner with one partition, so that rows come in file order.
+    fn local_runner(&self) -> LocalQueryRunner {
+        LocalQueryRunner::new(self.stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None })
+    }
+
+    /// Returns the job's first prepared rows.
+    async fn prepared_rows(&self, rows: u32) -> Result<QueryRows, CommandError> {
+        let (job, now_ns) = self.job()?;
+        self.local_runner().prepared(&job, now_ns, Some(u64::from(rows))).await.map_err(|e| self.report_error(e))
+    }
+
+    /// Returns the columns of the job's prepared data.
+    async fn prepared_columns(&self) -> Result<Vec<StageColumn>, CommandError> {
+        let (job, now_ns) = self.job()?;
+        preview::prepared_columns(&self.stores, &job, now_ns).await.map_err(|e| self.report_preview_error(e))
+    }
+
+    /// Fits the feature steps on the job's first rows.
+    async fn fit_features(&self, after: &PreviewStageArgs) -> Result<PreviewedFeatures, CommandError> {
+        let (job, now_ns) = self.job()?;
+        let max_rows = Some(after.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|max_rows| *max_rows > 0);
+        let preview = FeaturePreview::fit(&self.local_runner(), &self.stores, &job, now_ns, max_rows).await;
+        preview.map(PreviewedFeatures).map_err(|e| self.report_preview_error(e))
+    }
+
+    fn report_preview_error(&self, error: PreviewError) -> CommandError {
+        match (error, &self.source) {
+            (PreviewError::Job(errors), PreviewSource::Job(loaded)) => loaded.show(ExecutionError::job(errors)),
+            (PreviewError::Job(errors), PreviewSource::Path(_)) => ExecutionError::job(errors).into(),
+            (PreviewError::Data(error), _) => self.report_error(error),
+        }
+    }
+
+    /// Converts an error to a command error. For a job file, it prints the location in the file.
+    fn report_error(&self, error: DataError) -> CommandError {
+        match &self.source {
+            PreviewSource::Job(loaded) => loaded.show(ExecutionError::from(error)),
+            PreviewSource::Path(_) => error.into(),
+        }
+    }
+}
+
+/// Returns true if `path` is a job file. A JSON file may also hold data, so it must have a `version` key.
+pub(super) fn is_job_file(path: &str) -> bool {
+    let read_version = || {
+        let text = std::fs::read(path).ok().filter(|text| text.len() <= MAX_JOB_FILE_BYTES)?;
+        serde_json::from_slice::<serde_json::Value>(&text).ok()?.get("version").cloned()
+    };
+    match Path::new(path).extension().and_then(|extension| extension.to_str()) {
+        Some("yaml" | "yml") => true,
+        // Treat a missing local file as a job file, so that the error calls it one. URLs and globs are data.
+        Some("json") => read_version().is_some() || !(path.contains("://") || path.contains('*') || Path::new(path).exists()),
+        _ => false,
+    }
+}
+
+fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
+    let plain = args.text.options() == CsvOptions::default();
+    if !plain {
+        return Err(CommandError::usage(
+            "CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead",
+        ));
+    }
+    let loaded =
+        setup::load_job_file(&JobFileArgs { file: PathBuf::from(&args.path), set: args.set.clone(), table: Vec::new() })?;
+    let roots = vec![loaded.folder.clone()];
+    Ok((PreviewSource::Job(Box::new(loaded)), roots))
+}
+
+fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
+    if args.table.is_some() || !args.set.is_empty() {
+        return Err(CommandError::usage("--table and --set can only be used with a job file (.yaml, .yml, .json)"));
+    }
+    let path = setup::absolute_location(&args.path)?;
+    let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
+    let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.text);
+    let text = args.text.options() != CsvOptions::default();
+    table.format = text.then_some(FileFormat::Csv);
+    Ok((PreviewSource::Path(Box::new(table)), roots))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sheaf_dataflow::inspect::ColumnInfo;
+
+    #[test]
+    fn fit_summary_reports_the_training_rows() {
+        let text = |training_rows, more| fit_summary(&PreviewSample { rows: 100_000, training_rows, more });
+        assert_eq!(text(None, true), "no feature step needed fitting");
+        assert_eq!(text(Some(80_123), false), "steps fitted on all 80,123 training rows");
+        let first =
+            "steps fitted on the 80,123 training rows among the first 100,000 prepared rows (--fit-rows); the job uses all rows";
+        assert_eq!(text(Some(80_123), true), first);
+    }
+
+    #[test]
+    fn renders_table_info() {
+        let column =
+            |name: &str, kind: &str, nulls, readable| ColumnInfo { name: name.into(), kind: kind.into(), nulls, readable };
+        let columns = vec![
+            column("id", "int64", Some(0), true),
+            column("amount", "float64", Some(12_345), true),
+            column("raw", "binary", None, false),
+        ];
+        let info = TableInfo {
+            format: FileFormat::Parquet,
+            files: 1,
+            rows: 1_000_000,
+            bytes: 14_155_776,
+            row_groups: Some(8),
+            columns,
+            warnings: Vec::new(),
+        };
+        let expected = concat!(
+            "/data/t.parquet\n",
+            "Parquet, 1 file, 1,000,000 rows, 13.5 MiB, 8 row groups\n",
+            "\n",
+            " column   type                             nulls\n",
+            "-------------------------------------------------\n",
+            " id       int64                                0\n",
+            " amount   float64                         12,345\n",
+            " raw      binary (unsupported SQL type)        ?\n",
+        );
+        let text = render_table_info("/data/t.parquet", &info, &OutputStyle::plain(80));
+        assert_eq!(text, expected, "\n{text}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Model reproduction: `sheaf models reproduce` and `sheaf models publish`.
+//!
+//! Both rerun the job stored in a model's record, either as a whole or for one trial of its hyperparameter search.
+
+use serde_json::{Value, json};
+use sheaf_job::file::is_registry_name;
+use sheaf_job::{EvaluateSpec, Job, PublishSpec, WriteSpec};
+use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::search::SearchCandidate;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::documents::DocumentStore;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::JobRequest;
+use sheaf_records::job_result::PREPARED_ROWS;
+use sheaf_records::registry::ModelRecord;
+use sheaf_records::{NUMERIC_CHANGES, NUMERIC_VERSION};
+
+use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
+use super::scoring_input::replace_tables;
+use super::{models, print, print_job_result, print_json, setup};
+use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs};
+use crate::failure::CommandError;
+use crate::render::{OutputStyle, ProgressReporter, key_value_list};
+use crate::watch::WatchOutcome;
+
+/// Retrains a model and compares the model hashes.
+pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> {
+    let local = &args.embedded.local;
+    let registry = models::open_registry(&local.store)?;
+    let record = registry.resolve(&args.model).await?;
+    let mut job = training_job(&record, &args.model)?;
+    // Keep only the evaluation settings that affect the model itself.
+    let EvaluateSpec { own, calibrate, threshold, .. } = job.evaluate;
+    job.evaluate = EvaluateSpec { own, calibrate, threshold, ..EvaluateSpec::default() };
+    (job.publish, job.checks) = (None, Vec::new());
+    // A search that was cut short by its time budget is not reproducible, so retrain only its best trial.
+    if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
+        restrict_to_trial(&mut job, &record, tune.best as u64)?;
+    }
+    let ended = rerun_job(job, &args).await?;
+    let id = ended.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
+    job_exit(ended, |error| ExecutionError::from(error).into())?;
+    let retrained = registry.resolve(&id).await?;
+    let store = setup::store_location(&local.store)?;
+    let documents = DocumentStore::new(setup::open_stores(setup::store_options(&store, &[])?)?, &store);
+    // In artifact format 1 the hash covers more than the pipeline and the model, so recompute it in the current format.
+    let ModelArtifact { pipeline, model, .. } = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
+    let expected = ModelArtifact::new(pipeline, model).sha256()?;
+    let (same, changes) = (expected == retrained.sha256, describe_changes(&record, &retrained));
+    match local.output {
+        OutputFormat::Json => print_json(&json!({
+            "model": args.model, "same": same, "sha256": record.sha256, "expected": expected, "found": retrained.sha256, "job": id, "changes": changes,
+        }))?,
+        OutputFormat::Table => {
+            let hashes = [("expected", expected), ("found", retrained.sha256), ("job", id)].into_iter();
+            let lines: Vec<_> = hashes
+                .chain(changes.into_iter().map(|change| ("changed", change)))
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect();
+            let verdict = if same { "bit-for-bit identical to the original" } else { "differs from the original" };
+            print(&format!("{} retrained: {verdict}\n{}", args.model, key_value_list(&lines, &OutputStyle::stdout())))?
+        }
+    };
+    Ok(if same { ExitReason::Done } else { ExitReason::Limit })
+}
+
+/// Describes the changes in numeric version and data between the original run and the new one.
+fn describe_changes(record: &ModelRecord, retrained: &ModelRecord) -> Vec<String> {
+    let since = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
+    let mut out: Vec<String> = since.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
+    if record.numeric_version > NUMERIC_VERSION {
+        out.push(format!(
+            "the model has numeric version {}, but this program has {NUMERIC_VERSION}; use version {}",
+            record.numeric_version, record.code_version
+        ));
+    }
+    if record.data_fingerprint != retrained.data_fingerprint {
+        let [before, now] = [record, retrained].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
+        out.push(format!(
+            "the data: files were moved or rewritten, or the SQL calls now(); {before} prepared rows originally, {now} now"
+        ));
+    }
+    out
+}
+
+/// Retrains one trial of a hyperparameter search and publishes it.
+pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArgs) -> Result<ExitReason, CommandError> {
+    let is_version = |alias: &&String| *alias == "latest" || alias.parse::<u32>().is_ok();
+    if let Some(invalid) = name.iter().chain(&alias).find(|word| !is_registry_name(word)).or(alias.iter().find(is_version)) {
+        return Err(CommandError::usage(format!(
+            "`{invalid}` is not a valid model name or alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`"
+        )));
+    }
+    let record = models::open_registry(&args.embedded.local.store)?.resolve(&args.model).await?;
+    let mut job = training_job(&record, &args.model)?;
+    restrict_to_trial(&mut job, &record, trial)?;
+    job.evaluate.contest = None;
+    let before = job.publish.take().unwrap_or_default();
+    job.publish = Some(PublishSpec { model: name.or(before.model), alias, export: before.export });
+    let ended = rerun_job(job, &args).await?;
+    if let Some(result) = &ended.result {
+        print_job_result(args.embedded.local.output, result)?;
+    }
+    job_exit(ended, |error| ExecutionError::from(error).into())
+}
+
+/// Returns the job of a model record without its `predict` and `write` sections. `$now` keeps its original value.
+fn training_job(record: &ModelRecord, reference: &str) -> Result<Job, CommandError> {
+    let mut job = Job { predict: None, write: WriteSpec::default(), ..record.job.clone() };
+    let train = job
+        .train
+        .as_mut()
+        .ok_or_else(|| CommandError::usage(format!("{reference} is an imported model, so it has no training job to rerun")))?;
+    train
+        .params
+        .extend(record.warm_start.as_ref().map(|earlier| (warm_start::NAME.to_owned(), Value::from(earlier.pinned_reference()))));
+    Ok(job)
+}
+
+/// Restricts the job's hyperparameter search to one of the trials in the record.
+fn restrict_to_trial(job: &mut Job, record: &ModelRecord, number: u64) -> Result<(), CommandError> {
+    let (Some(tune), Some(trials)) = (&mut job.tune, record.result.tune.as_ref().map(|tune| &tune.trials)) else {
+        return Err(CommandError::usage("the model has no trials because it was not trained with a hyperparameter search"));
+    };
+    let trial = trials.iter().find(|trial| trial.trial as u64 == number);
+    let trial = trial.ok_or_else(|| {
+        CommandError::new(
+            ExitReason::NotFound,
+            format!("trial {number} not found; the trials are numbered 1 to {}", trials.len()),
+        )
+    })?;
+    let candidate = SearchCandidate { learner: trial.learner, settings: trial.settings.clone() };
+    (tune.only, tune.budget_s) = (Some(candidate), None);
+    Ok(())
+}
+
+/// Runs the job on an embedded cluster, with the table locations given in `args`.
+async fn rerun_job(mut job: Job, args: &ReproduceArgs) -> Result<WatchOutcome, CommandError> {
+    let local = &args.embedded.local;
+    let roots =
+        [vec![setup::absolute_location(".")?.into()], args.roots.allow_root.clone(), replace_tables(&mut job, &args.table)?]
+            .concat();
+    let store = setup::store_location(&local.store)?;
+    let stores = setup::store_options(&store, &roots)?;
+    let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+    match run_on_embedded_cluster(
+        setup::embedded_options(&local.cluster, args.embedded.workers, store, stores),
+        &JobRequest::Run { job },
+        None,
+        &progress,
+    )
+    .await?
+    {
+        RunOutcome::Rejected(errors) => Err(CommandError::usage(format!(
+            "{}\n  hint: if a table has moved, give its location with --table NAME=PATH",
+            ExecutionError::job(errors)
+        ))),
+        RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; the job was cancelled")),
+        RunOutcome::Ended(ended) => Ok(ended),
+    }
+}

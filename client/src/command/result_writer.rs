@@ -1,0 +1,147 @@
+//! Query result output.
+//!
+//! A terminal table is buffered until all rows have arrived. Other formats are streamed to a file or to standard
+//! output.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+
+use crate::cli::RowFormat;
+use crate::failure::CommandError;
+use crate::render::{OutputStyle, format, rows_table};
+use crate::rows::{BrokenPipeFlag, OutputSink, RowWriter, TableCells, escape_formulas, write_failure};
+
+/// Writes the record batches of a query result in the requested format.
+pub struct ResultWriter {
+    format: RowFormat,
+    /// If true, strings that a spreadsheet would evaluate as formulas are escaped.
+    csv_safe: bool,
+    state: WriterState,
+    closed: BrokenPipeFlag,
+}
+
+enum WriterState {
+    /// The schema is not known yet.
+    Waiting(OutputSink),
+    /// Rows are being buffered for a table.
+    Table(OutputSink, TableCells),
+    /// Rows are written as they arrive.
+    Writing(RowWriter<OutputSink>),
+    /// The reader closed the pipe, writing failed, or the output is finished.
+    Stopped,
+}
+
+/// Summary of a finished query.
+#[derive(Debug, Clone, Copy)]
+pub struct ResultSummary {
+    /// Number of rows received.
+    pub rows: u64,
+    /// True if the row limit truncated the result.
+    pub truncated: bool,
+    /// Elapsed time in seconds.
+    pub seconds: f64,
+}
+
+impl ResultWriter {
+    /// Creates a writer for the file `to`, or for standard output.
+    pub fn new(format: RowFormat, to: Option<&Path>) -> Result<Self, CommandError> {
+        if let (Some(name), None, true) = (format.binary_format_name(), to, std::io::stdout().is_terminal()) {
+            return Err(CommandError::usage(format!(
+                "cannot write {name} to a terminal; redirect the output to a file or a pipe"
+            )));
+        }
+        let sink = to.map_or_else(|| Ok(OutputSink::stdout()), OutputSink::file)?;
+        let closed = sink.closed();
+        Ok(Self { format, csv_safe: false, state: WriterState::Waiting(sink), closed })
+    }
+
+    /// Applies the `--csv-safe` flag, which only CSV output accepts.
+    pub fn with_csv_safe(self, csv_safe: bool) -> Result<Self, CommandError> {
+        if csv_safe && self.format != RowFormat::Csv {
+            return Err(CommandError::usage("--csv-safe only applies to CSV output; add `-o csv`, or remove the flag"));
+        }
+        Ok(Self { csv_safe, ..self })
+    }
+
+    /// Starts the output with the given schema. Later calls have no effect.
+    pub fn start(&mut self, schema: &SchemaRef) -> Result<(), CommandError> {
+        if !matches!(self.state, WriterState::Waiting(_)) {
+            return Ok(());
+        }
+        let WriterState::Waiting(sink) = std::mem::replace(&mut self.state, WriterState::Stopped) else { return Ok(()) };
+        self.state = match self.format {
+            RowFormat::Table => WriterState::Table(sink, TableCells::new(schema)),
+            format => {
+                let schema = match self.csv_safe {
+                    true => escape_formulas(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?.schema(),
+                    false => SchemaRef::clone(schema),
+                };
+                self.ignore_broken_pipe(RowWriter::new(format, &schema, sink))?.map_or(WriterState::Stopped, WriterState::Writing)
+            }
+        };
+        Ok(())
+    }
+
+    /// Appends a record batch.
+    pub fn add(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
+        self.start(&rows.schema())?;
+        let added = match &mut self.state {
+            WriterState::Table(_, cells) => cells.add(rows).map_err(write_failure),
+            WriterState::Writing(writer) if self.csv_safe => {
+                escape_formulas(rows).map_err(write_failure).and_then(|rows| writer.write(&rows))
+            }
+            WriterState::Writing(writer) => writer.write(rows),
+            WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
+        };
+        self.ignore_broken_pipe(added).map(drop)
+    }
+
+    /// Returns true if the reader has closed the pipe.
+    pub fn is_reader_closed(&self) -> bool {
+        self.closed.is_closed()
+    }
+
+    /// Flushes and commits the output, and reports the row count or truncation.
+    pub fn finish(mut self, outcome: &ResultSummary) -> Result<(), CommandError> {
+        let look = OutputStyle::stdout();
+        let state = std::mem::replace(&mut self.state, WriterState::Stopped);
+        let written = match state {
+            WriterState::Table(mut sink, cells) => {
+                let text = format!("{}{}\n", rows_table(&cells, &look), footer(outcome));
+                sink.write_all(text.as_bytes()).map_err(write_failure).and_then(|()| sink.commit())
+            }
+            WriterState::Writing(writer) => {
+                warn_if_truncated(outcome);
+                writer.finish().and_then(OutputSink::commit)
+            }
+            WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
+        };
+        self.ignore_broken_pipe(written).map(drop)
+    }
+
+    /// Returns `Ok(None)` instead of the error if the reader has closed the pipe.
+    fn ignore_broken_pipe<T>(&self, result: Result<T, CommandError>) -> Result<Option<T>, CommandError> {
+        match result {
+            Err(_) if self.closed.is_closed() => Ok(None),
+            other => other.map(Some),
+        }
+    }
+}
+
+fn footer(outcome: &ResultSummary) -> String {
+    let rows = if outcome.rows == 1 { "row" } else { "rows" };
+    match outcome.truncated {
+        true => format!("first {} {rows} shown; use --limit, or -o csv for all rows", format::count(outcome.rows)),
+        false => format!("{} {rows} in {}", format::count(outcome.rows), format::seconds(outcome.seconds)),
+    }
+}
+
+/// Reports truncation if standard error is a terminal. Scripts are not notified, because they set the limit themselves.
+fn warn_if_truncated(outcome: &ResultSummary) {
+    if outcome.truncated && std::io::stderr().is_terminal() {
+        eprintln!("output truncated to {} rows; use --limit 0 for all rows", format::count(outcome.rows));
+    }
+}

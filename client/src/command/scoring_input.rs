@@ -1,0 +1,139 @@
+//! Input data for scoring.
+//!
+//! Replaces the tables of a model's job with new data, and applies the model's `prepare` SQL in this process. Used by
+//! `sheaf predict`, `sheaf monitor` and `sheaf models compare`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sheaf_dataflow::dataset::{CountOutcome, Dataset};
+use sheaf_dataflow::plan::{DatasetPlan, RequiredPass};
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_dataflow::sink::materialize;
+use sheaf_job::{Job, JobParam, TableSpec};
+use sheaf_records::exit::ExitReason;
+use sheaf_records::job_request::prepare_only;
+use sheaf_records::registry::ModelRecord;
+use sheaf_storage::stores::{StoreRegistry, is_remote};
+
+use super::setup;
+use crate::failure::CommandError;
+
+/// The command-line flags that specify the data to score.
+pub struct ScoringDataFlags<'a> {
+    /// `--table`: replacements for the model's input tables.
+    pub table: &'a [(String, String)],
+    /// `--input`: data that is already prepared.
+    pub input: Option<&'a str>,
+    /// `--set`: overrides for job parameters.
+    pub set: &'a [(String, String)],
+}
+
+impl ScoringDataFlags<'_> {
+    /// Returns the model's job with its tables replaced and without checks, splits or training, and the locations that
+    /// it may read.
+    pub fn scoring_job(&self, record: &ModelRecord) -> Result<(Job, Vec<PathBuf>), CommandError> {
+        let mut job = prepare_only(&record.job_with_inferred_tables());
+        // `$now` is the time of scoring, not the time of training.
+        job.params.remove("now");
+        let mut roots = vec![
+            std::env::current_dir()
+                .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to determine the current directory: {e}")))?,
+        ];
+        if let Some(input) = self.input {
+            let path = setup::absolute_location(input)?;
+            roots.extend(implicit_root(&path));
+            job.prepare = None;
+            job.tables = vec![TableSpec { rules: record.reading_rules(), ..TableSpec::from_path("prepared", path) }];
+        }
+        roots.extend(replace_tables(&mut job, self.table)?);
+        if self.input.is_none() && self.table.is_empty() {
+            return Err(CommandError::usage(format!(
+                "no data to score: specify --table NAME=PATH (the model's tables are {}), or --input PATH for data that \
+                 is already prepared",
+                job.tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>().join(", ")
+            )));
+        }
+        for (name, value) in self.set {
+            let Some(param) = job.params.get_mut(name) else {
+                let known: Vec<&str> = record.job.params.keys().map(String::as_str).collect();
+                return Err(CommandError::usage(format!(
+                    "the model has no parameter `{name}`; available parameters: {}",
+                    known.join(", ")
+                )));
+            };
+            *param = parse_as_same_type(param, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
+        }
+        Ok((job, roots))
+    }
+}
+
+/// Replaces the paths of a job's tables, and returns the locations that must be allowed to read them.
+pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<PathBuf>, CommandError> {
+    let mut roots = Vec::new();
+    for (name, path) in setup::absolute_tables(tables)? {
+        roots.extend(implicit_root(&path));
+        let known: Vec<String> = job.tables.iter().map(|t| t.name.clone()).collect();
+        let table = job.tables.iter_mut().find(|t| t.name == name);
+        let table = table.ok_or_else(|| {
+            CommandError::usage(format!("the model has no table `{name}`; its tables are {}", known.join(", ")))
+        })?;
+        *table = table.replaced_by(&TableSpec::from_path(name, path));
+    }
+    Ok(roots)
+}
+
+/// Parses `text` as a value of the same type as `old`.
+fn parse_as_same_type(old: &JobParam, text: &str) -> Result<JobParam, String> {
+    let mismatch = |what: &str| format!("expected {what}, got `{text}`");
+    Ok(match old {
+        JobParam::Bool(_) => JobParam::Bool(text.parse().map_err(|_| mismatch("true or false"))?),
+        JobParam::Int(_) => JobParam::Int(text.parse().map_err(|_| mismatch("an integer"))?),
+        JobParam::Float(_) => JobParam::Float(text.parse().map_err(|_| mismatch("a number"))?),
+        JobParam::Date(_) => JobParam::Date(text.to_owned()),
+        JobParam::Timestamp(_) => JobParam::Timestamp(text.to_owned()),
+        JobParam::Text(_) => JobParam::Text(text.to_owned()),
+    })
+}
+
+/// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
+/// allowed implicitly.
+pub fn implicit_root(path: &str) -> Option<PathBuf> {
+    let fixed = path.split(['*', '?', '[']).next().unwrap_or(path);
+    if is_remote(path) {
+        let prefix = if fixed.len() == path.len() { fixed } else { fixed.rsplit_once('/').map_or(fixed, |(folder, _)| folder) };
+        return Some(PathBuf::from(prefix));
+    }
+    let path = Path::new(fixed.strip_prefix("file://").unwrap_or(fixed));
+    if path.is_dir() { Some(path.to_owned()) } else { path.parent().map(Path::to_owned) }
+}
+
+/// Returns the dataset, or an error if it has no rows.
+fn require_rows(dataset: Dataset) -> Result<Dataset, CommandError> {
+    dataset.check_rows()?;
+    Ok(dataset)
+}
+
+/// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
+pub async fn prepare_dataset(planned: &DatasetPlan, stores: &StoreRegistry, scratch: &Path) -> Result<Dataset, CommandError> {
+    let dataset = planned.dataset.clone();
+    let write = async |dataset: Dataset| -> Result<Dataset, CommandError> {
+        require_rows(materialize(&dataset, stores, &scratch.to_string_lossy()).await?)
+    };
+    match planned.needs {
+        RequiredPass::Nothing => Ok(dataset),
+        RequiredPass::Materialise => write(dataset).await,
+        RequiredPass::Query => require_rows(planned.materialize_locally(stores, &scratch.to_string_lossy()).await?),
+        RequiredPass::Count => {
+            let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
+            let mut counts = Vec::new();
+            for unit in 0..dataset.units() {
+                counts.push(reader.count_unit_rows(unit).await?);
+            }
+            match dataset.with_counts(counts) {
+                CountOutcome::Ready(dataset) => Ok(dataset),
+                CountOutcome::Materialize(dataset) => write(dataset).await,
+            }
+        }
+    }
+}

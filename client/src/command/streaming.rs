@@ -1,0 +1,174 @@
+//! Streaming prediction over pipes: `sheaf predict MODEL --to -`.
+//!
+//! Reads an Arrow IPC stream from standard input and writes the predictions to standard output, in the same order. No
+//! rows are stored. A query that depends on other rows, such as a window function, runs after the whole stream has been
+//! read into memory.
+
+use std::io::{BufReader, IsTerminal as _, Read};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
+use sheaf_dataflow::features::FitError;
+use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, WholeTable};
+use sheaf_job::{CsvOptions, Job};
+use sheaf_learn::drift::DriftCounts;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::exit::ExitReason;
+use sheaf_sql::session::create_session;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::result_writer::{ResultSummary, ResultWriter};
+use super::setup;
+use crate::cli::{PredictArgs, RowFormat};
+use crate::failure::CommandError;
+
+/// The path that denotes standard input or output.
+const PIPE: &str = "-";
+
+/// Maximum number of rows that one thread scores at a time.
+const CHUNK_ROWS: usize = 1 << 15;
+
+/// Returns true if the arguments request streaming through pipes.
+///
+/// # Errors
+/// Fails if only the input or only the output is a pipe, or if another flag conflicts with streaming.
+pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
+    let given = args.input.iter().chain(args.table.iter().map(|(_, path)| path));
+    let (from, to) = (given.filter(|path| *path == PIPE).count(), args.to == PIPE);
+    if (from > 0) != to || from > 1 || (to && args.table.len() > 1) {
+        let message = "streaming needs a pipe for both input and output: use `--input - --to -`, or `--table NAME=- --to -` with a \
+             single table";
+        return Err(CommandError::usage(message));
+    }
+    let from = from > 0;
+    let others = [("--workers", args.workers.is_some()), ("--format", args.format.is_some())];
+    match others.into_iter().find(|(_, given)| from && *given) {
+        Some((name, _)) => Err(CommandError::usage(format!("{name} cannot be used with `--to -`"))),
+        None => Ok(from),
+    }
+}
+
+/// Scores the rows on standard input, and returns the drift statistics if the scorer collects them.
+///
+/// With a `job`, the rows are those of its input table. Without one, they are already prepared. `runtime` runs the
+/// async planning.
+pub fn score_stdin(
+    scorer: &ScorerSpec,
+    job: Option<&Job>,
+    csv_options: &CsvOptions,
+    stores: &StoreRegistry,
+    threads: usize,
+    runtime: &tokio::runtime::Handle,
+) -> Result<Option<DriftCounts>, CommandError> {
+    let input = std::io::stdin();
+    if input.is_terminal() {
+        return Err(CommandError::usage(
+            "expected an Arrow IPC stream on standard input, but it is a terminal; to score a file, pass its path",
+        ));
+    }
+    let mut batches =
+        StreamReader::try_new(BufReader::with_capacity(1 << 20, input.lock()), None).map_err(|e| invalid_stream(&e))?;
+    let (now_ns, schema) = (setup::now_ns(), batches.schema());
+    let session = create_session(stores, now_ns);
+    let streaming_scorer = match job {
+        None => StreamingScorer::for_prepared_rows(scorer, &schema, csv_options, &session),
+        Some(job) => runtime.block_on(StreamingScorer::for_table(scorer, job, &schema, &session, now_ns)),
+    };
+    let tally = scorer.watch.as_ref().map(|watch| Arc::new(Mutex::new(watch.empty_counts())));
+    let mut writer = ResultWriter::new(RowFormat::Arrow, None)?;
+    let began = std::time::Instant::now();
+    let rows = match job {
+        Some(job) if streaming_scorer.is_err() && runtime.block_on(WholeTable::is_needed(job, &schema, &session, now_ns)) => {
+            let all = batches.collect::<Result<Vec<_>, _>>().and_then(|all| concat_batches(&schema, &all));
+            let all = all.map_err(|e| invalid_stream(&e))?;
+            let table = runtime.block_on(WholeTable::prepare(job, &all, &session, now_ns)).map_err(scoring_failure)?;
+            let streaming_scorer = StreamingScorer::for_prepared_rows(scorer, table.schema(), csv_options, &session)
+                .map_err(scoring_failure)?
+                .with_tally(tally.clone());
+            let scored = table.score(&streaming_scorer).map_err(scoring_failure)?;
+            writer.add(&scored)?;
+            scored.num_rows() as u64
+        }
+        _ => score_stream(
+            &streaming_scorer.map_err(scoring_failure)?.with_tally(tally.clone()),
+            &mut batches,
+            &mut writer,
+            threads,
+        )?,
+    };
+    writer.finish(&ResultSummary { rows, truncated: false, seconds: began.elapsed().as_secs_f64() })?;
+    Ok(tally.map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+}
+
+/// Scores the batches as they arrive, and returns the number of rows.
+fn score_stream<R: Read>(
+    streaming_scorer: &StreamingScorer,
+    batches: &mut StreamReader<R>,
+    writer: &mut ResultWriter,
+    threads: usize,
+) -> Result<u64, CommandError> {
+    writer.start(&streaming_scorer.schema())?;
+    let mut rows = 0;
+    while !writer.is_reader_closed() {
+        let pieces = read_chunks(batches, threads)?;
+        if pieces.is_empty() {
+            break;
+        }
+        for scored in score_in_parallel(streaming_scorer, &pieces, threads) {
+            let scored = scored.map_err(scoring_failure)?;
+            rows += scored.num_rows() as u64;
+            writer.add(&scored)?;
+        }
+    }
+    Ok(rows)
+}
+
+/// Reads batches and slices them until there is at least one chunk per thread, or the stream ends.
+fn read_chunks<R: Read>(batches: &mut StreamReader<R>, threads: usize) -> Result<Vec<RecordBatch>, CommandError> {
+    let mut pieces = Vec::new();
+    while pieces.len() < threads {
+        let Some(batch) = batches.next().transpose().map_err(|e| invalid_stream(&e))? else { break };
+        let rows = batch.num_rows();
+        pieces.extend((0..rows).step_by(CHUNK_ROWS).map(|at| batch.slice(at, CHUNK_ROWS.min(rows - at))));
+    }
+    Ok(pieces)
+}
+
+/// Scores chunks in parallel and returns the results in input order.
+fn score_in_parallel(
+    streaming_scorer: &StreamingScorer,
+    pieces: &[RecordBatch],
+    threads: usize,
+) -> Vec<Result<RecordBatch, FitError>> {
+    let one = |piece: &RecordBatch| streaming_scorer.score(piece);
+    if pieces.len() <= 1 {
+        return pieces.iter().map(one).collect();
+    }
+    let chunks_per_thread = pieces.len().div_ceil(threads.max(1));
+    std::thread::scope(|scope| {
+        let share = |share: &'_ [RecordBatch]| share.iter().map(one).collect::<Vec<_>>();
+        let running: Vec<_> = pieces.chunks(chunks_per_thread).map(|part| scope.spawn(move || share(part))).collect();
+        let join_thread = |thread: std::thread::ScopedJoinHandle<'_, Vec<_>>| match thread.join() {
+            Ok(scored) => scored,
+            Err(panic) => std::panic::resume_unwind(panic),
+        };
+        running.into_iter().flat_map(join_thread).collect()
+    })
+}
+
+fn scoring_failure(error: FitError) -> CommandError {
+    ExecutionError::from(error).into()
+}
+
+fn invalid_stream(error: &ArrowError) -> CommandError {
+    CommandError::new(
+        ExitReason::Failed,
+        format!(
+            "standard input is not a valid Arrow IPC stream, or it was truncated: {error}; write one with \
+             pyarrow.ipc.new_stream"
+        ),
+    )
+}

@@ -1,0 +1,78 @@
+//! Progress events in JSON Lines format.
+//!
+//! A phase event looks like `{"phase": "train", "state": "running", "seconds": 1.2, "done": 3, "total": 31, "unit":
+//! "shards", "rows": 800000, "workers": 2, "step": 12, "loss": 0.01}`. Unknown fields are omitted. A message is written
+//! as `{"note": "..."}`.
+
+use serde_json::{Map, Value, json};
+
+use super::{PhaseInfo, PhaseState};
+
+/// Returns the event for a running phase.
+pub(super) fn running(phase: &PhaseInfo, state: &PhaseState) -> String {
+    phase_event(phase, state, "running")
+}
+
+/// Returns the event for a finished phase.
+pub(super) fn finished(phase: &PhaseInfo, state: &PhaseState) -> String {
+    phase_event(phase, state, "finished")
+}
+
+/// Returns the event for a phase that stopped before it finished.
+pub(super) fn interrupted(phase: &PhaseInfo, state: &PhaseState) -> String {
+    phase_event(phase, state, "broken_off")
+}
+
+/// Returns the event for a message.
+pub(super) fn note(text: &str) -> String {
+    json!({"note": text}).to_string()
+}
+
+fn phase_event(phase: &PhaseInfo, state: &PhaseState, is: &str) -> String {
+    let known = |n: u64| (n > 0).then(|| json!(n));
+    let step = state.step.map(|(step, _)| json!(step));
+    let loss = state.step.map(|(_, loss)| json!(loss));
+    let facts = [
+        ("phase", Some(json!(phase.name))),
+        ("state", Some(json!(is))),
+        ("seconds", Some(json!(phase.started.elapsed().as_secs_f64()))),
+        ("done", Some(json!(state.done))),
+        ("total", state.total.and_then(known)),
+        ("unit", Some(json!(phase.unit))),
+        ("rows", known(state.rows)),
+        ("workers", known(u64::from(state.workers))),
+        ("step", step),
+        ("loss", loss),
+    ];
+    let rounds = state.rounds.map(|(count, unit)| (unit, Some(json!(count))));
+    let known = facts.into_iter().chain(rounds).filter_map(|(name, fact)| Some((name.to_owned(), fact?)));
+    Value::Object(known.collect::<Map<_, _>>()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::super::ProgressReporter;
+    use super::super::capture::CapturedOutput;
+    use super::*;
+
+    #[test]
+    fn phases_emit_start_and_end_events() {
+        let caught = CapturedOutput::default();
+        let progress = ProgressReporter::json_lines(Box::new(caught.clone()));
+        let train = progress.phase("train", Some(31), "shards");
+        train.step(12, 0.5, Some((3, "trees")));
+        train.set_rows(800, 2);
+        train.finish();
+        drop(progress.phase("score", None, "rows"));
+        progress.note("a \"note\"");
+        let told: Vec<Value> = caught.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let states: Vec<_> = told.iter().map(|t| t["state"].as_str().unwrap_or("note")).collect();
+        assert_eq!(states.first(), Some(&"running"));
+        assert_eq!(states[states.len() - 4..], ["finished", "running", "broken_off", "note"]);
+        let end = &told[told.len() - 4];
+        let expected = json!({"phase": "train", "total": 31, "step": 12, "trees": 3, "loss": 0.5, "rows": 800, "workers": 2});
+        assert!(expected.as_object().unwrap().iter().all(|(name, fact)| end[name] == *fact), "{end}");
+        assert_eq!(told.last().unwrap()["note"], "a \"note\"");
+    }
+}

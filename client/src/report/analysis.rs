@@ -1,0 +1,79 @@
+//! Optional sections of the HTML report: hyperparameter search, backtests, decision threshold, confidence intervals,
+//! metrics by slice, permutation feature importance and partial dependence.
+
+use serde_json::Value;
+use sheaf_records::job_result::{JobResult, PermutationImportance};
+
+use super::charts::{ChartAxes, ChartSeries, bar_chart, escape_html, line_chart};
+use super::{chart_grid, figure, table};
+use crate::render::ColumnAlign;
+use crate::render::analysis::{self, TitledTable};
+
+/// Maximum number of bars in the feature importance chart.
+const MAX_BARS: usize = 25;
+/// Maximum number of classes for which partial dependence is plotted.
+const MAX_CLASSES: usize = 3;
+
+/// Renders titled tables as HTML. Returns `None` if all of them are empty.
+pub fn html_tables(sheets: impl IntoIterator<Item = TitledTable>) -> Option<String> {
+    let one = |sheet: TitledTable| {
+        let heads: Vec<(&str, bool)> =
+            sheet.columns.iter().map(|(name, align)| (name.as_str(), *align == ColumnAlign::Right)).collect();
+        let rows: Vec<Vec<String>> = sheet.rows.iter().map(|row| row.iter().map(escape_html).collect()).collect();
+        Some(format!("<p class=\"quiet\">{}</p>{}", escape_html(&sheet.title), table(&heads, &rows)?))
+    };
+    sheets.into_iter().filter_map(one).reduce(|above, below| above + &below)
+}
+
+pub fn hyperparameter_search(result: &JobResult) -> Option<String> {
+    html_tables(analysis::leaderboard(result))
+}
+
+pub fn backtests(result: &JobResult) -> Option<String> {
+    html_tables(analysis::backtest_table(result))
+}
+
+pub fn confidence_intervals(result: &JobResult) -> Option<String> {
+    html_tables(analysis::confidence_interval_tables(result))
+}
+
+pub fn metrics_by_slice(result: &JobResult) -> Option<String> {
+    html_tables(analysis::slice_and_fairness_tables(result))
+}
+
+pub fn decision_threshold(result: &JobResult) -> Option<String> {
+    let rows: Vec<Vec<String>> =
+        analysis::decision_properties(result).into_iter().map(|(name, said)| vec![name, escape_html(said)]).collect();
+    table(&[("", false), ("", false)], &rows)
+}
+
+pub fn explanation_charts(result: &JobResult) -> Option<String> {
+    let found = result.explanation.as_ref()?;
+    let loss = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
+    let losses: Vec<(String, f64)> = found.importance.iter().filter_map(loss).take(MAX_BARS).collect();
+    let mut figures =
+        vec![figure(&format!("Permutation feature importance ({})", escape_html(&found.metric)), bar_chart(&losses))];
+    for curve in &found.dependence {
+        for (class, means) in curve.means.iter().enumerate().take(MAX_CLASSES) {
+            let of = found.classes.iter().flatten().nth(class).map(|class| format!(" (class {class})")).unwrap_or_default();
+            figures.push(figure(
+                &escape_html(format!("Partial dependence{of}: {}", curve.feature)),
+                partial_dependence_chart(&curve.values, means),
+            ));
+        }
+    }
+    chart_grid(figures)
+}
+
+fn partial_dependence_chart(values: &[Value], means: &[Option<f64>]) -> Option<String> {
+    if !values.iter().any(Value::is_number) {
+        return bar_chart(
+            &values.iter().zip(means).filter_map(|(name, mean)| Some((name.as_str()?.to_owned(), (*mean)?))).collect::<Vec<_>>(),
+        );
+    }
+    let points = values.iter().zip(means).filter_map(|(x, y)| x.as_f64().zip(*y)).collect();
+    line_chart(
+        &ChartAxes { x: "Feature value", y: "Mean prediction", unit_square: false },
+        &[ChartSeries { name: "", points, faint: false }],
+    )
+}

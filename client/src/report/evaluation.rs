@@ -1,0 +1,102 @@
+//! Model evaluation plots for the HTML report.
+//!
+//! Binary classifiers get ROC, precision-recall and calibration curves. Regressors get a plot of actual against
+//! predicted values and a histogram of residuals. Multiclass models get a confusion matrix.
+
+use sheaf_records::job_result::JobResult;
+
+use super::charts::{ChartAxes, ChartSeries, escape_html, histogram, line_chart, scatter_plot};
+use super::{chart_grid, figure};
+use crate::render::format;
+
+/// Target number of bins in the calibration curve.
+const CALIBRATION_BINS: f64 = 12.0;
+
+/// Renders the plots for which the result has data.
+pub fn evaluation_plots(result: &JobResult) -> Option<String> {
+    let (segment, curve) = result.curves.first_key_value()?;
+    let drawn = if curve.scores.is_empty() { regression_plots(&curve.rows) } else { classification_plots(&curve.scores) };
+    drawn.map(|charts| format!("<p class=\"quiet\">Data split: {}</p>{charts}", escape_html(segment)))
+}
+
+/// Draws the ROC, precision-recall and calibration curves from `[score, positive weight, negative weight]` entries in
+/// descending order of score.
+fn classification_plots(scores: &[[f64; 3]]) -> Option<String> {
+    let (positive, negative) = scores.iter().fold((0.0, 0.0), |(p, n), [_, positive, negative]| (p + positive, n + negative));
+    let (mut hits, mut alarms) = (0.0, 0.0);
+    let (mut roc, mut precision) = (vec![(0.0, 0.0)], Vec::new());
+    for [_, own, others] in scores {
+        hits += own;
+        alarms += others;
+        roc.push((alarms / negative, hits / positive));
+        precision.push((hits / positive, hits / (hits + alarms)));
+    }
+    let line = |points| ChartSeries { name: "", points, faint: false };
+    let faint = |points: [(f64, f64); 2]| ChartSeries { name: "", points: points.to_vec(), faint: true };
+    let base = positive / (positive + negative);
+    let roc_axes = ChartAxes { x: "False positive rate", y: "True positive rate", unit_square: true };
+    let precision_axes = ChartAxes { x: "Recall", y: "Precision", unit_square: true };
+    let calibration_axes = ChartAxes { x: "Mean predicted probability", y: "Fraction of positives", unit_square: false };
+    chart_grid([
+        figure("ROC curve", line_chart(&roc_axes, &[line(roc), faint([(0.0, 0.0), (1.0, 1.0)])])),
+        figure("Precision-recall curve", line_chart(&precision_axes, &[line(precision), faint([(0.0, base), (1.0, base)])])),
+        figure("Calibration curve", scatter_plot(&calibration_axes, &calibration_curve(scores, positive + negative))),
+    ])
+}
+
+/// Returns the mean prediction and the fraction of positives in bins of roughly equal weight.
+fn calibration_curve(scores: &[[f64; 3]], total: f64) -> Vec<(f64, f64)> {
+    let (mut out, mut open) = (Vec::new(), [0.0; 3]);
+    for (at, [score, positive, negative]) in scores.iter().enumerate() {
+        let weight = positive + negative;
+        open = [open[0] + score * weight, open[1] + positive, open[2] + weight];
+        if open[2] >= total / CALIBRATION_BINS || at + 1 == scores.len() {
+            out.push((open[0] / open[2], open[1] / open[2]));
+            open = [0.0; 3];
+        }
+    }
+    out
+}
+
+fn regression_plots(rows: &[[f64; 2]]) -> Option<String> {
+    let both: Vec<(f64, f64)> = rows.iter().map(|[predicted, right]| (*predicted, *right)).collect();
+    let errors: Vec<f64> = rows.iter().map(|[predicted, right]| right - predicted).collect();
+    let axes = ChartAxes { x: "Predicted value", y: "Actual value", unit_square: false };
+    chart_grid([
+        figure("Actual vs. predicted values", scatter_plot(&axes, &both)),
+        figure(
+            "Residuals (actual minus predicted)",
+            histogram(&ChartAxes { x: "Residual", y: "Count (sampled rows)", unit_square: false }, &errors),
+        ),
+    ])
+}
+
+/// Renders the confusion matrix of the test split, or else of the validation or train split.
+///
+/// Each cell is shaded by its share of the true class.
+pub fn confusion_matrix(result: &JobResult) -> Option<String> {
+    let all = result.confusion.as_ref()?;
+    let of = |segment: &str| all.get_key_value(segment);
+    let (segment, confusion) = ["test", "validation", "train"].into_iter().find_map(of)?;
+    let (classes, counts) = (&confusion.classes, &confusion.counts);
+    if classes.is_empty() || counts.len() != classes.len() {
+        return None;
+    }
+    let heads: String = classes.iter().map(|class| format!("<th class=\"number\">{}</th>", escape_html(class))).collect();
+    let row = |(class, row): (&String, &Vec<f64>)| {
+        let total: f64 = row.iter().sum();
+        let cell = |count: &f64| {
+            let share = if total > 0.0 { 70.0 * count / total } else { 0.0 };
+            format!(
+                "<td class=\"cell\" style=\"background:color-mix(in srgb, var(--first) {share:.0}%, transparent)\">{}</td>",
+                format::count(*count as u64)
+            )
+        };
+        format!("<tr><th>{}</th>{}</tr>", escape_html(class), row.iter().map(cell).collect::<String>())
+    };
+    let body: String = classes.iter().zip(counts).map(row).collect();
+    Some(format!(
+        "<p class=\"quiet\">Data split: {segment}</p><div class=\"table\"><table><thead><tr><th>true \\ \
+         predicted</th>{heads}</tr></thead><tbody>{body}</tbody></table></div>\n"
+    ))
+}

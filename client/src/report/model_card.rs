@@ -1,0 +1,90 @@
+//! The HTML model card: a model's details, inputs, evaluation, monitoring history and lineage.
+
+use serde_json::Value;
+use sheaf_records::job_result::JobResult;
+use sheaf_records::observation::MonitoringObservation;
+
+use super::charts::{escape_html, format_number};
+use super::{
+    analysis, checks_table, evaluation, feature_importance_chart, html_document, metrics_summary, monitoring, section, table,
+    warning_list,
+};
+use crate::render::monitoring::alias_history_table;
+use crate::render::{format, models};
+
+/// Renders the model card for a manifest as returned by `sheaf models show`, extended with `inputs` and `observations`.
+pub fn render_model_card(model: &str, manifest: &Value, result: &JobResult, observations: &[MonitoringObservation]) -> String {
+    let job = &manifest["job"];
+    let aliases = list(manifest, "aliases").iter().filter_map(Value::as_str);
+    let words: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
+    let what = [
+        ("target", &job["columns"]["target"]),
+        ("parameters", &manifest["parameters"]),
+        ("prepare", &job["prepare"]),
+        ("sha256", &manifest["sha256"]),
+    ];
+    let what = what.into_iter().filter(|(_, value)| !value.is_null());
+    let sections = [
+        Some(format!(
+            "<header><h1>{}</h1><p class=\"quiet\">{}</p></header>\n",
+            escape_html(model),
+            escape_html(words.join(" · "))
+        )),
+        metrics_summary(result),
+        section(
+            "Model details",
+            key_value_table(
+                what.map(|(name, value)| (name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))),
+            ),
+        ),
+        section("Inputs and training data", inputs_table(manifest)),
+        section("Calibration and decision threshold", analysis::decision_threshold(result)),
+        section("Confidence intervals", analysis::confidence_intervals(result)),
+        section("Evaluation plots", evaluation::evaluation_plots(result)),
+        section("Metrics by slice", analysis::metrics_by_slice(result)),
+        section("Feature importance", feature_importance_chart(result)),
+        section("Data quality checks", checks_table(result)),
+        section("Warnings", warning_list(result)),
+        section("Monitoring", observations.last().and_then(|newest| monitoring::monitoring_section(newest, observations))),
+        section("Promotion history", analysis::html_tables([alias_history_table(&manifest["history"])])),
+        section("Lineage", key_value_table(models::lineage_properties(manifest, result))),
+    ];
+    html_document(model, sections)
+}
+
+fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
+    value.get(key)?.as_str()
+}
+
+fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+    value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+fn key_value_table(facts: impl IntoIterator<Item = (String, String)>) -> Option<String> {
+    let rows: Vec<Vec<String>> =
+        facts.into_iter().map(|(name, value)| vec![escape_html(name), format!("<code>{}</code>", escape_html(value))]).collect();
+    table(&[("", false), ("", false)], &rows)
+}
+
+fn inputs_table(manifest: &Value) -> Option<String> {
+    let row = |input: &Value| {
+        let [name, kind] = [0, 1].map(|at| input[at].as_str().unwrap_or_default());
+        let column = list(&manifest["profile"], "columns").iter().find(|column| column["name"] == name).unwrap_or(&Value::Null);
+        let missing =
+            column["missing"].as_f64().zip(column["rows"].as_f64()).map(|(missing, rows)| format::percent(missing / rows));
+        let end = |key: &str| {
+            column["numbers"][key].as_f64().map(|x| match kind {
+                "timestamp" => sheaf_records::format_rfc3339(x as i64),
+                "date" => format!("{:.10}", sheaf_records::format_rfc3339((x * 86_400e9) as i64)),
+                _ => format_number(x),
+            })
+        };
+        let frequent = || list(column, "top").iter().filter_map(|top| text(top, "value")).take(5).collect::<Vec<_>>().join(", ");
+        let values = end("min").zip(end("max")).map_or_else(frequent, |(min, max)| format!("{min} to {max}"));
+        vec![escape_html(name), escape_html(kind), missing.unwrap_or_default(), escape_html(values)]
+    };
+    table(
+        &[("column", false), ("type", false), ("missing", true), ("range or top values", false)],
+        &list(manifest, "inputs").iter().map(row).collect::<Vec<_>>(),
+    )
+}

@@ -1,0 +1,208 @@
+//! The event loop of `sheaf top`: polls the cluster twice a second, handles key presses and redraws.
+//!
+//! If the coordinator becomes unreachable, the loop keeps reconnecting and the last snapshot stays on the screen.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event, KeyEventKind};
+use sheaf_proto::v1;
+use sheaf_records::exit::ExitReason;
+use tokio::sync::mpsc;
+
+use super::screen::{ScreenState, UserCommand};
+use super::snapshot::{ClusterSnapshot, fetch_snapshot};
+use super::view::draw;
+use crate::embedded::JobClient;
+use crate::failure::CommandError;
+
+/// Interval between two snapshots of the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Timeout for connecting to the coordinator and for fetching a snapshot.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens a connection to the cluster. It is called again after every connection failure.
+pub type ConnectFn = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<JobClient, CommandError>> + Send>> + Send + Sync>;
+
+/// A request from the UI to the poller.
+enum PollerRequest {
+    /// Selects the job whose log is fetched.
+    Select(Option<String>),
+    /// Sends a user's command to the coordinator.
+    Execute(UserCommand),
+}
+
+/// An update from the poller to the UI.
+enum PollerEvent {
+    Snapshot(Box<ClusterSnapshot>),
+    Disconnected(String),
+    CommandFinished(String),
+}
+
+/// Runs the dashboard until the user quits.
+pub async fn run_dashboard(address: String, connect: ConnectFn) -> Result<(), CommandError> {
+    // Connect before taking over the terminal, so that a failure is reported as in any other command.
+    let client = connect().await?;
+    let mut terminal = ratatui::try_init()
+        .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to initialize the terminal: {e}")))?;
+    let (request_sender, request_receiver) = mpsc::channel(16);
+    let (heard, event_receiver) = mpsc::channel(16);
+    let poller = tokio::spawn(
+        ClusterPoller { address, connect, client: Some(client), selected: None, events: heard }.run(request_receiver),
+    );
+    let result = run_ui(&mut terminal, spawn_input_thread(), request_sender, event_receiver).await;
+    poller.abort();
+    let restored = ratatui::try_restore();
+    result.and(restored).map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to draw to the terminal: {e}")))
+}
+
+/// Spawns a thread that forwards key and resize events. The thread exits when the receiver is dropped.
+fn spawn_input_thread() -> mpsc::Receiver<std::io::Result<Event>> {
+    let (send, receive) = mpsc::channel(64);
+    std::thread::spawn(move || {
+        while !send.is_closed() {
+            let event = match event::poll(Duration::from_millis(100)) {
+                Ok(false) => continue,
+                Ok(true) => event::read(),
+                Err(error) => Err(error),
+            };
+            let failed = event.is_err();
+            if send.blocking_send(event).is_err() || failed {
+                return;
+            }
+        }
+    });
+    receive
+}
+
+async fn run_ui(
+    terminal: &mut DefaultTerminal,
+    mut keys: mpsc::Receiver<std::io::Result<Event>>,
+    requests: mpsc::Sender<PollerRequest>,
+    mut events: mpsc::Receiver<PollerEvent>,
+) -> std::io::Result<()> {
+    let (mut snapshot, mut screen) = (ClusterSnapshot::default(), ScreenState::default());
+    loop {
+        terminal.draw(|frame| draw(frame, &snapshot, &screen))?;
+        tokio::select! {
+            key = keys.recv() => match key {
+                Some(Ok(Event::Key(key))) if key.kind == KeyEventKind::Press => {
+                    let before = screen.job.clone();
+                    match screen.handle_key(key, &snapshot) {
+                        Some(UserCommand::Quit) => return Ok(()),
+                        Some(order) => {
+                            let sent = requests.try_send(PollerRequest::Execute(order));
+                            if sent.is_err() {
+                                // A full queue means that the coordinator is not responding, so the command would
+                                // arrive too late.
+                                screen.message = "the coordinator is unreachable; the command was not sent".to_owned();
+                            }
+                        }
+                        None => {}
+                    }
+                    if screen.job != before {
+                        // If the queue is full, the next change of selection sends a new request.
+                        let _ = requests.try_send(PollerRequest::Select(screen.job.clone()));
+                    }
+                }
+                Some(Ok(_)) => {}
+                Some(Err(error)) => return Err(error),
+                None => return Ok(()),
+            },
+            event = events.recv() => match event {
+                Some(PollerEvent::Snapshot(new)) => {
+                    if screen.disconnected {
+                        screen.message = "reconnected to the coordinator".to_owned();
+                    }
+                    screen.disconnected = false;
+                    screen.history.add(&new);
+                    snapshot = *new;
+                }
+                Some(PollerEvent::Disconnected(why)) => {
+                    screen.disconnected = true;
+                    screen.message = why;
+                }
+                Some(PollerEvent::CommandFinished(what)) => screen.message = what,
+                None => return Ok(()),
+            },
+        }
+    }
+}
+
+/// Talks to the cluster in a separate task, so that the UI stays responsive during a request.
+struct ClusterPoller {
+    address: String,
+    connect: ConnectFn,
+    client: Option<JobClient>,
+    selected: Option<String>,
+    events: mpsc::Sender<PollerEvent>,
+}
+
+impl ClusterPoller {
+    async fn run(mut self, mut requests: mpsc::Receiver<PollerRequest>) {
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let event = tokio::select! {
+                _ = ticks.tick() => self.poll_snapshot().await,
+                request = requests.recv() => match request {
+                    Some(PollerRequest::Select(job)) => {
+                        self.selected = job;
+                        self.poll_snapshot().await
+                    }
+                    Some(PollerRequest::Execute(order)) => self.execute(order).await,
+                    None => return,
+                },
+            };
+            if self.events.send(event).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn poll_snapshot(&mut self) -> PollerEvent {
+        if self.client.is_none() {
+            match tokio::time::timeout(RESPONSE_TIMEOUT, (self.connect)()).await {
+                Ok(Ok(client)) => self.client = Some(client),
+                Ok(Err(failure)) => return PollerEvent::Disconnected(failure.message),
+                Err(_) => return PollerEvent::Disconnected(timeout_message()),
+            }
+        }
+        let Some(client) = &mut self.client else { return PollerEvent::Disconnected(timeout_message()) };
+        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_snapshot(client, &self.address, self.selected.as_deref())).await {
+            Ok(Ok(snapshot)) => PollerEvent::Snapshot(Box::new(snapshot)),
+            Ok(Err(status)) => {
+                self.client = None;
+                PollerEvent::Disconnected(format!("the coordinator is not responding: {}", status.message()))
+            }
+            Err(_) => {
+                self.client = None;
+                PollerEvent::Disconnected(timeout_message())
+            }
+        }
+    }
+
+    async fn execute(&mut self, command: UserCommand) -> PollerEvent {
+        let Some(client) = &mut self.client else {
+            return PollerEvent::CommandFinished("the coordinator is unreachable; the command was not sent".to_owned());
+        };
+        let (done, result) = match command {
+            UserCommand::Cancel(job) => {
+                let result = client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await.map(drop);
+                (format!("{job} is being cancelled"), result)
+            }
+            UserCommand::Drain(worker) => {
+                let result = client.drain_worker(v1::DrainWorkerRequest { worker }).await.map(drop);
+                (format!("worker {worker} is draining"), result)
+            }
+            UserCommand::Quit => return PollerEvent::CommandFinished(String::new()),
+        };
+        PollerEvent::CommandFinished(result.map_or_else(|status| status.message().to_owned(), |()| done))
+    }
+}
+
+fn timeout_message() -> String {
+    format!("no response from the coordinator within {} s", RESPONSE_TIMEOUT.as_secs())
+}

@@ -1,0 +1,129 @@
+//! Alert delivery to a webhook, using an outbox in the Raft log.
+//!
+//! An alert is logged atomically with its cause, and removed once the webhook has accepted it, so delivery is at least
+//! once and in order. An alert that the webhook rejects permanently is logged and dropped, so that it does not block
+//! later alerts.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use sheaf_records::alert::WebhookAlert;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::observation::ObservationLog;
+use sheaf_runtime::webhook::DeliveryError;
+use tokio::sync::Mutex;
+use tracing::{error, info};
+
+use super::{BackgroundTaskOptions, key_value};
+use crate::context::{CoordinatorContext, now};
+
+/// The key prefix of queued alerts in the log.
+const QUEUE_PREFIX: &str = "alert/";
+/// The key prefix of the last processed observation of each model.
+const LAST_READ_PREFIX: &str = "read/";
+/// The maximum number of queued alerts. Beyond it, the oldest undeliverable alerts are dropped.
+const MAX_QUEUED_ALERTS: usize = 1000;
+/// The longest pause between two attempts to deliver an alert.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
+/// The number of recent observations that are read when a model is first polled.
+const INITIAL_OBSERVATIONS: u64 = 8;
+
+/// Logs an alert, and returns the change that queues it for delivery if a webhook is configured.
+pub fn prepare_alert(
+    options: &BackgroundTaskOptions,
+    alert: &WebhookAlert,
+) -> Result<Option<key_value::KeyValueChange>, ExecutionError> {
+    info!(event = alert.event, subject = alert.subject, "{}", alert.text);
+    options.alerts.as_ref().map(|_| key_value::set(format!("{QUEUE_PREFIX}{:015}-{}", now().0, alert.id), alert)).transpose()
+}
+
+/// Delivers queued alerts, and doubles the pause after each failed attempt.
+#[derive(Default)]
+pub struct AlertSender {
+    /// The last failure, unless an attempt has succeeded since.
+    failure: Mutex<Option<FailedAttempt>>,
+}
+
+struct FailedAttempt {
+    at: Instant,
+    pause: Duration,
+    fault: ExecutionError,
+}
+
+impl AlertSender {
+    /// Sends the queued alerts. During the pause after a failure, it returns that failure without sending.
+    pub async fn send(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
+        let mut failure = self.failure.lock().await;
+        if let Some(last) = failure.as_ref().filter(|last| last.at.elapsed() < last.pause) {
+            return Err(last.fault.clone());
+        }
+        let pause = failure.take().map_or(options.poll_every, |last| last.pause * 2).min(MAX_RETRY_PAUSE);
+        let outcome = send_queued(context, options).await;
+        *failure = outcome.clone().err().map(|fault| FailedAttempt { at: Instant::now(), pause, fault });
+        outcome
+    }
+}
+
+async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
+    let Some(webhook) = &options.alerts else { return Ok(()) };
+    let [sent, failed] = ["sent", "failed"].map(|outcome| context.metrics.background().alerts.with_labels([outcome]));
+    let mut waiting: BTreeMap<String, WebhookAlert> = key_value::scan_prefix(context, QUEUE_PREFIX).await?;
+    while let Some((name, alert)) = waiting.pop_first() {
+        let delivery = webhook.send(&alert).await;
+        if delivery.is_ok() { &sent } else { &failed }.inc();
+        match delivery {
+            Ok(()) => {}
+            Err(DeliveryError::Transient(why)) if waiting.len() < MAX_QUEUED_ALERTS => return Err(ExecutionError::internal(why)),
+            Err(error) => error!(%error, text = alert.text, "an alert was dropped"),
+        }
+        key_value::commit(context, vec![(format!("{QUEUE_PREFIX}{name}"), None)]).await?;
+    }
+    Ok(())
+}
+
+/// Polls monitoring observations. Holds the number of the last observation that this process exported for each model.
+#[derive(Default)]
+pub struct ObservationPoller(Mutex<BTreeMap<String, u64>>);
+
+impl ObservationPoller {
+    /// Exports new observations as metrics and queues their alerts. An unreadable history of one model does not block
+    /// the others.
+    pub async fn poll(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
+        let (read, mut exported, mut outcome) =
+            (key_value::scan_prefix::<u64>(context, LAST_READ_PREFIX).await?, self.0.lock().await, Ok(()));
+        for name in context.registry.names().await? {
+            outcome = outcome.and(
+                poll_model(context, options, &name, read.get(&name).copied(), exported.entry(name.clone()).or_default()).await,
+            );
+        }
+        outcome
+    }
+}
+
+async fn poll_model(
+    context: &CoordinatorContext,
+    options: &BackgroundTaskOptions,
+    name: &str,
+    last_read: Option<u64>,
+    last_exported: &mut u64,
+) -> Result<(), ExecutionError> {
+    let history = ObservationLog::for_model(context.registry.json_store(), name);
+    let last = history.last().await?;
+    let recent = last.saturating_sub(INITIAL_OBSERVATIONS);
+    let last_read = last_read.unwrap_or(recent);
+    for number in last_read.min(recent).max(*last_exported) + 1..=last {
+        let Some(observation) = history.get(number).await? else { continue };
+        context.metrics.background().monitoring.export(name, &observation);
+        if number > last_read {
+            let alert =
+                WebhookAlert::from_observation(&observation).map(|alert| prepare_alert(options, &alert)).transpose()?.flatten();
+            key_value::commit(
+                context,
+                alert.into_iter().chain([key_value::set(format!("{LAST_READ_PREFIX}{name}"), &number)?]).collect(),
+            )
+            .await?;
+        }
+        *last_exported = number;
+    }
+    Ok(())
+}

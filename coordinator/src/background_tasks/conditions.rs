@@ -1,0 +1,250 @@
+//! Trigger conditions: cron schedules, new files, successful jobs and violated monitoring thresholds.
+//!
+//! Each kind of condition scans forward from a cursor, and advances the cursor past the event that it returns.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use sheaf_cluster::durable::{JobOutcome, JobState};
+use sheaf_cluster::id::{JobId, Millis};
+use sheaf_records::canonical::hash_bytes;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::observation::ObservationLog;
+use sheaf_records::registry::model_name;
+use sheaf_records::trigger::{JobTrigger, TriggerCondition};
+use sheaf_records::{format_rfc3339, retry};
+
+use super::schedule::CronSchedule;
+use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
+
+/// The scan position of a trigger. Each kind of condition uses its own fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TriggerCursor {
+    /// For a schedule: the next scheduled time.
+    pub next_ms: Option<i64>,
+    /// For new files: the location of the stored listing of known files, relative to the store root.
+    pub files: Option<String>,
+    /// For new files: the name of a changed listing and the time since which it has been stable.
+    settling: Option<(String, i64)>,
+    /// For jobs: the latest end time processed, and the jobs that ended at that time.
+    ended: (Millis, Vec<JobId>),
+    /// For thresholds: the number of the last observation processed.
+    observed: u64,
+    /// For thresholds: the time of the last firing, from which the cooldown is measured.
+    counted_ms: i64,
+}
+
+/// An event that satisfies a trigger's condition.
+pub struct TriggerEvent {
+    pub now_ms: i64,
+    pub description: String,
+    /// Whether the event is only recorded, without starting a job.
+    pub is_skipped: bool,
+}
+
+/// Evaluates the condition of one trigger. `directory` is where the trigger's state files are stored.
+pub struct ConditionEvaluator<'a> {
+    pub context: &'a CoordinatorContext,
+    pub trigger: &'a JobTrigger,
+    pub directory: String,
+}
+
+/// The number of recent observations that a new trigger searches for the latest one of its model.
+const LOOKBACK_OBSERVATIONS: u64 = 32;
+
+/// The names, sizes and modification times of files.
+type FileListing = BTreeSet<(String, u64, i64)>;
+
+fn invalid_trigger(message: String) -> ExecutionError {
+    ExecutionError::new(ExecutionErrorKind::Job, message)
+}
+
+/// Returns whether a path component is hidden or marks a file that is still being written.
+pub fn is_hidden(part: &str) -> bool {
+    (part.starts_with(['.', '_']) && part != "_delta_log") || part.ends_with(".tmp") || part.ends_with(".part")
+}
+
+fn event_at(now_ms: i64, description: String) -> Option<TriggerEvent> {
+    Some(TriggerEvent { now_ms, description, is_skipped: false })
+}
+
+impl ConditionEvaluator<'_> {
+    /// Returns the cursor of a new trigger. Past events are ignored, except for a threshold that is currently violated.
+    pub async fn initial_cursor(&self) -> Result<TriggerCursor, ExecutionError> {
+        let mut cursor = TriggerCursor::default();
+        match &self.trigger.cause {
+            TriggerCondition::Time { cron, zone, from_ms, .. } => {
+                let first = CronSchedule::new(cron, zone)
+                    .map_err(invalid_trigger)?
+                    .next_after(from_ms.map_or(now().0 as i64, |from| from - 1));
+                cursor.next_ms =
+                    Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
+            }
+            TriggerCondition::Files { folder, .. } => {
+                if folder.contains(['*', '?']) || self.context.stores.size(folder).await?.is_some_and(|bytes| bytes > 0) {
+                    return Err(invalid_trigger(format!(
+                        "{folder} is not a directory; specify the directory in which new files arrive"
+                    )));
+                }
+                let (name, listing) = self.list_files(folder).await?;
+                self.context.registry.json_store().write(&name, &listing).await?;
+                cursor.files = Some(name);
+            }
+            TriggerCondition::Job { .. } => cursor.ended.0 = now(),
+            TriggerCondition::Limit { model, .. } => {
+                let current = self.context.registry.resolve(model).await?.pinned_reference();
+                let history = ObservationLog::for_model(self.context.registry.json_store(), model_name(model));
+                let last = history.last().await?;
+                cursor.observed = last;
+                for number in (last.saturating_sub(LOOKBACK_OBSERVATIONS)..last).rev() {
+                    if history
+                        .get(number + 1)
+                        .await?
+                        .is_some_and(|observation| observation.model == current && !observation.limits.is_empty())
+                    {
+                        cursor.observed = number;
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(cursor)
+    }
+
+    /// Returns the next event, if any. Conditions that read a store are evaluated only if `poll` is set.
+    pub async fn next_event(&self, cursor: &mut TriggerCursor, poll: bool) -> Result<Option<TriggerEvent>, ExecutionError> {
+        match &self.trigger.cause {
+            TriggerCondition::Time { cron, zone, only_latest, .. } => {
+                Ok(check_schedule(&CronSchedule::new(cron, zone).map_err(invalid_trigger)?, *only_latest, cursor))
+            }
+            TriggerCondition::Job { name } => self.check_finished_jobs(name, cursor).await,
+            _ if !poll => Ok(None),
+            TriggerCondition::Files { folder, settle_ms } => self.check_new_files(folder, *settle_ms, cursor).await,
+            TriggerCondition::Limit { model, again_ms } => self.check_violations(model, *again_ms, cursor).await,
+        }
+    }
+
+    /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
+    /// from its hash.
+    async fn list_files(&self, folder: &str) -> Result<(String, FileListing), ExecutionError> {
+        let files = retry::with_store_retries(|| self.context.stores.list_entries(folder)).await?.into_iter();
+        let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
+        let listing: FileListing = files.map(|file| (file.name, file.bytes, file.written_ms)).collect();
+        let hash = hash_bytes(&serde_json::to_vec(&listing).map_err(ExecutionError::internal)?);
+        Ok((format!("{}/files-{}.json", self.directory, &hash[..32]), listing))
+    }
+
+    /// Returns an event if there are new files and the listing has been stable for `settle_ms`.
+    async fn check_new_files(
+        &self,
+        folder: &str,
+        settle_ms: i64,
+        cursor: &mut TriggerCursor,
+    ) -> Result<Option<TriggerEvent>, ExecutionError> {
+        let ((name, listing), now_ms, shelf) =
+            (self.list_files(folder).await?, now().0 as i64, self.context.registry.json_store());
+        let since = cursor.settling.take().filter(|(seen, _)| *seen == name).map_or(now_ms, |(_, since)| since);
+        let Some(before) = cursor.files.as_ref().filter(|before| **before != name) else { return Ok(None) };
+        if now_ms - since < settle_ms {
+            cursor.settling = Some((name, since));
+            return Ok(None);
+        }
+        let known: FileListing = shelf.read(before).await?.unwrap_or_default();
+        let new: Vec<_> = listing.difference(&known).collect();
+        // Keep the old listing if files only disappeared, so that a temporarily unmounted disk does not fire the
+        // trigger when it returns.
+        let Some((first, ..)) = new.first() else {
+            cursor.settling = Some((name, since));
+            return Ok(None);
+        };
+        shelf.write(&name, &listing).await?;
+        cursor.files = Some(name);
+        Ok(event_at(
+            now_ms,
+            if new.len() == 1 { format!("new file {first}") } else { format!("new file {first}, and {} more", new.len() - 1) },
+        ))
+    }
+
+    /// Returns an event for the next successful job named `name`.
+    ///
+    /// The event inherits that job's `$now`, so that all jobs in a chain refer to the same time.
+    async fn check_finished_jobs(&self, name: &str, cursor: &mut TriggerCursor) -> Result<Option<TriggerEvent>, ExecutionError> {
+        let (at, processed) = cursor.ended.clone();
+        let ended = self.context.read(|jobs| {
+            let later = jobs.0.ended.range((at, JobId(String::new()))..).filter(|(_, job)| !processed.contains(job));
+            later.filter_map(|(at, job)| Some((*at, job.clone(), jobs.0.jobs.get(job)?.clone()))).collect::<Vec<_>>()
+        });
+        for (at, job, record) in ended.await? {
+            if cursor.ended.0 != at {
+                cursor.ended = (at, Vec::new());
+            }
+            cursor.ended.1.push(job.clone());
+            if record.namespace == self.trigger.namespace && matches!(record.state, JobState::Ended(JobOutcome::Succeeded { .. }))
+            {
+                match self.context.documents.get::<AcceptedJobSpec>(&record.spec).await {
+                    Ok(spec) if spec.order.job().name == name => {
+                        return Ok(event_at(spec.now_ns / 1_000_000, format!("job {job} ({name}) has succeeded")));
+                    }
+                    Ok(_) => {}
+                    Err(fault) if fault.retry => return Err(fault),
+                    Err(fault) => {
+                        return Ok(Some(TriggerEvent {
+                            now_ms: at.0 as i64,
+                            description: format!("could not determine whether job {job} is named {name}: {fault}"),
+                            is_skipped: true,
+                        }));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns one event for all threshold violations since the last poll. Observations of superseded model versions
+    /// are ignored.
+    async fn check_violations(
+        &self,
+        model: &str,
+        cooldown_ms: i64,
+        cursor: &mut TriggerCursor,
+    ) -> Result<Option<TriggerEvent>, ExecutionError> {
+        let (history, now_ms) =
+            (ObservationLog::for_model(self.context.registry.json_store(), model_name(model)), now().0 as i64);
+        let last = history.last().await?;
+        if last == cursor.observed {
+            return Ok(None);
+        }
+        let current = self.context.registry.resolve(model).await?.pinned_reference();
+        let mut description = None;
+        for number in std::mem::replace(&mut cursor.observed, last) + 1..=last {
+            let Some(observation) = history.get(number).await?.filter(|observation| observation.model == current) else {
+                continue;
+            };
+            if !observation.raised.is_empty() || now_ms - cursor.counted_ms >= cooldown_ms {
+                description =
+                    description.or(observation.violations().next().map(|limit| format!("{current} violated a limit: {limit}")));
+            }
+        }
+        let Some(description) = description else { return Ok(None) };
+        cursor.counted_ms = now_ms;
+        Ok(event_at(now_ms, description))
+    }
+}
+
+/// Returns an event if a scheduled time is due. With `only_latest`, earlier missed times become one skipped event.
+fn check_schedule(schedule: &CronSchedule, only_latest: bool, cursor: &mut TriggerCursor) -> Option<TriggerEvent> {
+    let now_ms = now().0 as i64;
+    let due = cursor.next_ms.filter(|next| *next <= now_ms)?;
+    let written = format_rfc3339(due * 1_000_000);
+    if let Some((skipped @ 1.., latest)) = only_latest.then(|| schedule.latest(due, now_ms)) {
+        cursor.next_ms = Some(latest);
+        return Some(TriggerEvent {
+            now_ms: due,
+            description: format!("{skipped} scheduled times were missed, starting at {written}"),
+            is_skipped: true,
+        });
+    }
+    cursor.next_ms = schedule.next_after(due);
+    event_at(due, format!("scheduled time {written}"))
+}

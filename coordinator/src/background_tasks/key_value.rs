@@ -1,0 +1,39 @@
+//! Key-value storage in the Raft log, with JSON values.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sheaf_cluster::durable::ClusterLogEntry;
+use sheaf_records::error::ExecutionError;
+
+use crate::context::{CoordinatorContext, now};
+
+/// A key with its new value, or with `None` to delete it.
+pub type KeyValueChange = (String, Option<String>);
+
+/// Returns all values whose keys start with `prefix`, keyed by the rest of the key.
+pub async fn scan_prefix<T: DeserializeOwned>(
+    context: &CoordinatorContext,
+    prefix: &str,
+) -> Result<BTreeMap<String, T>, ExecutionError> {
+    let read = |(name, text): (&String, &String)| {
+        let suffix = name.strip_prefix(prefix)?.to_owned();
+        Some(
+            serde_json::from_str(text)
+                .map(|value| (suffix, value))
+                .map_err(|e| ExecutionError::internal(format!("read {name} in the log: {e}"))),
+        )
+    };
+    context.read(|jobs| jobs.0.kept.range(prefix.to_owned()..).map_while(read).collect()).await?
+}
+
+/// Returns the change that sets a key to a value.
+pub fn set<T: Serialize>(name: String, value: &T) -> Result<KeyValueChange, ExecutionError> {
+    Ok((name, Some(serde_json::to_string(value).map_err(ExecutionError::internal)?)))
+}
+
+/// Applies the changes atomically.
+pub async fn commit(context: &CoordinatorContext, changes: Vec<KeyValueChange>) -> Result<(), ExecutionError> {
+    context.propose(ClusterLogEntry::Kept { changes, now: now() }).await.map(drop)
+}

@@ -1,0 +1,99 @@
+//! Background tasks of the coordinator: firing triggers, polling monitoring observations, sending alerts, and garbage
+//! collection.
+//!
+//! The progress of triggers and alerts is stored in the Raft log.
+
+mod alerts;
+mod conditions;
+mod key_value;
+mod schedule;
+mod triggers;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use sheaf_records::error::ExecutionError;
+use sheaf_records::gc::{RetentionPolicy, collect_garbage};
+use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, MetricsRegistry, ModelMonitorGauges};
+use sheaf_runtime::webhook::AlertWebhook;
+use tracing::{info, warn};
+
+pub use triggers::TriggerManager;
+
+use crate::context::CoordinatorContext;
+
+/// The time between two evaluations of the triggers.
+const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two garbage collections of the store.
+const GC_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Options of the background tasks.
+#[derive(Debug, Clone)]
+pub struct BackgroundTaskOptions {
+    /// The interval at which stores are polled for new files and observations.
+    pub poll_every: Duration,
+    /// The webhook that receives alerts.
+    pub alerts: Option<AlertWebhook>,
+    /// The retention policy of the store. `None` disables garbage collection.
+    pub retention: Option<RetentionPolicy>,
+}
+
+impl Default for BackgroundTaskOptions {
+    fn default() -> Self {
+        Self { poll_every: Duration::from_secs(10), alerts: None, retention: None }
+    }
+}
+
+/// The metrics of triggers, alerts and monitored models.
+pub struct BackgroundTaskMetrics {
+    firings: DynamicLabelFamily<CounterMetric, 2>,
+    alerts: DynamicLabelFamily<CounterMetric, 1>,
+    monitoring: ModelMonitorGauges,
+}
+
+impl BackgroundTaskMetrics {
+    /// Registers the metrics.
+    pub fn new(e: &mut MetricsRegistry) -> Self {
+        Self {
+            firings: e.dynamic_family("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
+            alerts: e.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
+            monitoring: ModelMonitorGauges::new(e),
+        }
+    }
+}
+
+/// Runs the background tasks until the future is dropped. Observations are polled only by a coordinator with a durable
+/// log.
+pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, triggers: &TriggerManager) -> Infallible {
+    let (observations, poll) = (alerts::ObservationPoller::default(), options.poll_every);
+    let sender = alerts::AlertSender::default();
+    let collect_garbage = || async {
+        let Some(retention) = &options.retention else { return Ok(()) };
+        let cleaned = collect_garbage(&context.registry, retention).await?;
+        info!(files = cleaned.files, bytes = cleaned.bytes, held_by = cleaned.held_by, "store cleaned");
+        Ok(())
+    };
+    tokio::select! {
+        never = run_periodically(TRIGGER_INTERVAL.min(poll), "could not evaluate triggers", || triggers.advance_all()) => never,
+        never = run_periodically(poll, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
+        never = run_periodically(poll, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
+        never = run_periodically(GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
+    }
+}
+
+/// Runs `task` forever with a pause between runs. Consecutive identical errors are logged once.
+async fn run_periodically<F: Future<Output = Result<(), ExecutionError>>>(
+    pause: Duration,
+    failure_message: &str,
+    task: impl Fn() -> F,
+) -> Infallible {
+    let mut last_error = None;
+    loop {
+        let failure = task().await.err();
+        if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
+            warn!(%error, "{failure_message}");
+        }
+        last_error = failure;
+        tokio::time::sleep(pause).await;
+    }
+}

@@ -1,0 +1,353 @@
+//! Triggers: submit a job exactly once for each event, and never skip an event silently.
+//!
+//! A single log entry advances the trigger's cursor and records the firing as due. The job is then submitted with an
+//! idempotency key derived from the firing, so the submission can be retried. The next event is not processed until
+//! that job has ended.
+
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use sheaf_cluster::durable::{JobOutcome, JobState};
+use sheaf_cluster::id::JobId;
+use sheaf_job::Job;
+use sheaf_job::file::is_registry_name;
+use sheaf_records::alert::WebhookAlert;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::job_request::JobRequest;
+use sheaf_records::job_result::JobResult;
+use sheaf_records::trigger::{FiringState, JobTemplate, JobTrigger, TriggerCondition, TriggerFiring, TriggerStatus};
+use sheaf_records::{format_rfc3339, now_ns};
+use tokio::sync::Mutex;
+use tracing::{info, warn};
+
+use super::conditions::{ConditionEvaluator, TriggerCursor, is_hidden};
+use super::{BackgroundTaskOptions, alerts, key_value};
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
+use crate::crash;
+use crate::service::jobs::{SubmitLocks, SubmitOptions, submit};
+
+/// The key prefix of triggers in the log.
+const PREFIX: &str = "trigger/";
+const MAX_TRIGGERS: usize = 1000;
+/// The maximum number of state transitions per trigger and round: a job's end, a skipped event, a new event, and its
+/// submission.
+const MAX_TRANSITIONS_PER_ROUND: usize = 4;
+/// The number of firings retained per trigger.
+const MAX_FIRINGS: usize = 50;
+const MESSAGE: usize = 500;
+
+/// The state of a trigger, as stored in the log.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct TriggerState {
+    /// A unique id that distinguishes the trigger from a removed one with the same name.
+    id: String,
+    /// The location of the job template, relative to the store root.
+    template: String,
+    /// The name of the jobs that the trigger submits.
+    job_name: String,
+    cursor: TriggerCursor,
+    standing: TriggerStatus,
+}
+
+/// Manages and evaluates the triggers of a coordinator.
+pub struct TriggerManager {
+    context: CoordinatorContext,
+    options: BackgroundTaskOptions,
+    submit_locks: SubmitLocks,
+    /// Serializes changes to triggers, and holds the time at which stores were last polled.
+    update_lock: Mutex<Option<Instant>>,
+}
+
+impl TriggerManager {
+    /// Creates a manager for the triggers in the log.
+    pub fn new(context: CoordinatorContext, options: BackgroundTaskOptions) -> Self {
+        Self { context, options, submit_locks: SubmitLocks::default(), update_lock: Mutex::default() }
+    }
+
+    /// Returns the status of all triggers, sorted by name.
+    pub async fn list(&self) -> Result<Vec<TriggerStatus>, ExecutionError> {
+        Ok(key_value::scan_prefix(&self.context, PREFIX).await?.into_values().map(|state: TriggerState| state.standing).collect())
+    }
+
+    /// Adds a trigger, or replaces the one with the same name.
+    pub async fn put(&self, trigger: JobTrigger, template: &JobTemplate, by: String) -> Result<TriggerStatus, ExecutionError> {
+        let _guard = self.update_lock.lock().await;
+        let mut others = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?;
+        let old = others.remove(&trigger.name);
+        let job = template.instantiate(now_ns()).map_err(|why| ExecutionError::new(ExecutionErrorKind::Job, why))?;
+        self.check_output_locations(&trigger, &job)?;
+        let job_name = job.name;
+        validate_trigger(&trigger, &job_name, &others.into_values().collect::<Vec<_>>())
+            .map_err(|why| ExecutionError::new(ExecutionErrorKind::Job, why))?;
+        let id = old.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |old| old.id.clone());
+        let cursor = match old.as_ref().filter(|old| old.standing.trigger.cause == trigger.cause) {
+            Some(old) => old.cursor.clone(),
+            None => self.evaluator(&id, &trigger).initial_cursor().await?,
+        };
+        let file = format!("{}/job-{}.json", trigger_directory(&id), ulid::Ulid::new());
+        self.context.registry.json_store().write(&file, template).await?;
+        let firings = old.as_ref().map(|old| old.standing.firings.clone()).unwrap_or_default();
+        let status = TriggerStatus { trigger, by, next_ms: cursor.next_ms, trouble: None, firings };
+        let state = TriggerState { id, template: file, job_name, cursor, standing: status };
+        self.commit(old.as_ref(), &state, None).await?;
+        Ok(state.standing)
+    }
+
+    /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
+    fn check_output_locations(&self, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
+        let TriggerCondition::Files { folder, .. } = &trigger.cause else { return Ok(()) };
+        let canonical_prefix = |location: &str| {
+            self.context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')))
+        };
+        let written = job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
+        for location in written.chain([&self.context.store_root]) {
+            if canonical_prefix(location)?
+                .strip_prefix(&canonical_prefix(folder)?)
+                .is_some_and(|below| !below.split('/').any(is_hidden))
+            {
+                return Err(ExecutionError::new(
+                    ExecutionErrorKind::Job,
+                    format!(
+                        "the job writes to {location}, inside the watched directory, and would trigger itself endlessly; \
+                         watch a different directory"
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a trigger. Returns `false` if it does not exist.
+    pub async fn remove(&self, name: &str) -> Result<bool, ExecutionError> {
+        let _turn = self.update_lock.lock().await;
+        let Some(old) = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
+            return Ok(false);
+        };
+        key_value::commit(&self.context, vec![(format!("{PREFIX}{name}"), None)]).await?;
+        self.context.stores.delete_folder(&self.context.registry.json_store().location(&trigger_directory(&old.id))).await?;
+        Ok(true)
+    }
+
+    /// Advances every trigger as far as currently possible.
+    pub(super) async fn advance_all(&self) -> Result<(), ExecutionError> {
+        let mut polled = self.update_lock.lock().await;
+        let poll = polled.is_none_or(|at| at.elapsed() >= self.options.poll_every);
+        *polled = poll.then(Instant::now).or(*polled);
+        for (name, mut state) in key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await? {
+            // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
+            ["started", "refused", "skipped"]
+                .into_iter()
+                .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([&name, outcome])));
+            if state.standing.trouble.is_some() && !poll {
+                continue;
+            }
+            for _ in 0..MAX_TRANSITIONS_PER_ROUND {
+                let (next, alert) = self.next_state(&state, poll).await.unwrap_or_else(|fault| record_error(&state, &fault));
+                if next == state {
+                    break;
+                }
+                self.commit(Some(&state), &next, alert).await?;
+                state = next;
+            }
+        }
+        Ok(())
+    }
+
+    fn evaluator<'a>(&'a self, id: &str, trigger: &'a JobTrigger) -> ConditionEvaluator<'a> {
+        ConditionEvaluator { context: &self.context, trigger, directory: trigger_directory(id) }
+    }
+
+    /// Commits a trigger's new state with an optional alert, and deletes the files that only the old state referenced.
+    async fn commit(
+        &self,
+        old: Option<&TriggerState>,
+        new: &TriggerState,
+        alert: Option<WebhookAlert>,
+    ) -> Result<(), ExecutionError> {
+        let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
+        let state = key_value::set(format!("{PREFIX}{}", new.standing.trigger.name), new)?;
+        key_value::commit(&self.context, alert.into_iter().chain([state]).collect()).await?;
+        let files = |state: &TriggerState| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
+        for file in old.map(files).unwrap_or_default() {
+            if !files(new).contains(&file) {
+                self.context.registry.json_store().remove(&file).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
+    async fn next_state(&self, state: &TriggerState, poll: bool) -> Result<(TriggerState, Option<WebhookAlert>), ExecutionError> {
+        let (mut next, trigger) = (state.clone(), &state.standing.trigger);
+        let (firings, mut promoted) = (&mut next.standing.firings, None);
+        match firings.last_mut() {
+            Some(firing) if firing.state == FiringState::Due => self.submit_firing(state, firing).await?,
+            Some(firing) if firing.state == FiringState::Started => promoted = self.update_from_job(firing).await?,
+            last => {
+                let number = last.map_or(0, |last| last.number) + 1;
+                firings.extend(self.evaluator(&state.id, trigger).next_event(&mut next.cursor, poll).await?.map(|event| {
+                    let state = if event.is_skipped { FiringState::Skipped } else { FiringState::Due };
+                    TriggerFiring {
+                        number,
+                        now_ms: event.now_ms,
+                        cause: event.description,
+                        job: None,
+                        state,
+                        message: String::new(),
+                    }
+                }));
+                firings.drain(..firings.len().saturating_sub(MAX_FIRINGS));
+            }
+        }
+        let changed = firings.last_mut().filter(|firing| Some(&**firing) != state.standing.firings.last());
+        let alert = changed.and_then(|firing| {
+            firing.message = format!("{:.MESSAGE$}", firing.message);
+            self.report_firing(state, firing, promoted)
+        });
+        (next.standing.next_ms, next.standing.trouble) = (next.cursor.next_ms, None);
+        Ok((next, alert))
+    }
+
+    async fn submit_firing(&self, state: &TriggerState, firing: &mut TriggerFiring) -> Result<(), ExecutionError> {
+        crash::point("after-firing");
+        let (trigger, now_ns) = (&state.standing.trigger, firing.now_ms * 1_000_000);
+        let ticket =
+            submit_options(trigger, format!("trigger/{}/{}", state.id, firing.number)).map_err(ExecutionError::internal)?;
+        // Look up the idempotency key first: the job may already exist, and the template may have been replaced since.
+        if let Some(job) = ticket.find_existing_job(&self.context).await? {
+            (firing.state, firing.job) = (FiringState::Started, Some(job.0));
+            return Ok(());
+        }
+        let template: Option<JobTemplate> = self.context.registry.json_store().read(&state.template).await?;
+        let template = template
+            .ok_or_else(|| ExecutionError::internal("the trigger's job file is missing from the store; add the trigger again"))?;
+        (firing.state, firing.job, firing.message) = match template.instantiate(now_ns) {
+            Err(why) => (FiringState::Refused, None, why),
+            Ok(job) => {
+                let spec = AcceptedJobSpec {
+                    now_ns,
+                    cause: Some(format!("{}: {}", trigger.name, firing.cause)),
+                    ..AcceptedJobSpec::unvalidated(JobRequest::Run { job })
+                };
+                let accepted = submit(&self.context, &self.submit_locks, spec, ticket)
+                    .await
+                    .map_err(|status| ExecutionError::internal(status.message()))?;
+                match accepted.errors.first() {
+                    None => (FiringState::Started, Some(accepted.job), String::new()),
+                    Some(error) => (FiringState::Refused, None, format!("{}: {}", error.path, error.message)),
+                }
+            }
+        };
+        Ok(())
+    }
+
+    /// Records the outcome of a firing's job, if it has ended. Returns whether its model was promoted, if promotion was
+    /// requested.
+    async fn update_from_job(&self, firing: &mut TriggerFiring) -> Result<Option<bool>, ExecutionError> {
+        let (job, mut promoted) = (JobId(firing.job.clone().unwrap_or_default()), None);
+        (firing.state, firing.message) =
+            match self.context.read(|jobs| jobs.0.jobs.get(&job).map(|record| record.state.clone())).await? {
+                Some(JobState::Queued | JobState::Running) => return Ok(None),
+                None => (FiringState::Failed, "the job has ended, but its outcome is no longer in the log".to_owned()),
+                Some(JobState::Ended(JobOutcome::Cancelled)) => (FiringState::Cancelled, String::new()),
+                Some(JobState::Ended(JobOutcome::Failed { message, .. })) => (FiringState::Failed, message),
+                Some(JobState::Ended(JobOutcome::Succeeded { result })) => {
+                    match self.context.documents.get::<JobResult>(&result).await {
+                        Err(fault) if fault.retry => return Err(fault),
+                        Err(fault) => (FiringState::Succeeded, fault.message),
+                        Ok(result) => {
+                            promoted = result.promotion.as_ref().map(|promotion| promotion.promoted);
+                            (FiringState::Succeeded, result.promotion.map(|promotion| promotion.text).unwrap_or_default())
+                        }
+                    }
+                }
+            };
+        Ok(promoted)
+    }
+
+    /// Logs and counts a firing whose state has changed. Returns an alert if users should be notified.
+    fn report_firing(&self, state: &TriggerState, firing: &TriggerFiring, promoted: Option<bool>) -> Option<WebhookAlert> {
+        let (name, job) = (&state.standing.trigger.name, firing.job.as_deref().unwrap_or_default());
+        let outcome = format!("{:?}", firing.state).to_lowercase();
+        info!(trigger = name, number = firing.number, outcome, job, cause = firing.cause, "trigger fired");
+        if matches!(firing.state, FiringState::Started | FiringState::Refused | FiringState::Skipped) {
+            self.context.metrics.background().firings.with_labels([name, &outcome]).inc();
+        }
+        let (event, advice) = match (firing.state, promoted) {
+            (FiringState::Refused, _) => (
+                "trigger_failed",
+                "fix the job file or its data and submit the job manually; this firing will not be retried".to_owned(),
+            ),
+            (FiringState::Skipped, _) => ("trigger_failed", "submit any skipped jobs that are still needed manually".to_owned()),
+            (FiringState::Failed, _) => (
+                "job_failed",
+                format!("run `sheaf jobs show {job}` for details, or `sheaf jobs retry {job}` to rerun it with the same $now"),
+            ),
+            (_, Some(true)) => ("promoted", "no action is needed; use `sheaf models rollback` to undo the promotion".to_owned()),
+            (_, Some(false)) => (
+                "not_promoted",
+                format!(
+                    "run `sheaf jobs show {job}` to compare the models, or `sheaf models promote` to promote the new one anyway"
+                ),
+            ),
+            _ => return None,
+        };
+        let text = format!("trigger {name} ({}): {outcome}. {}", firing.cause, firing.message);
+        Some(WebhookAlert::new(
+            format!("{}-{}", state.id, firing.number),
+            event,
+            name,
+            format_rfc3339(firing.now_ms * 1_000_000),
+            &text,
+            advice,
+        ))
+    }
+}
+
+fn trigger_directory(id: &str) -> String {
+    format!("triggers/{id}")
+}
+
+fn submit_options(trigger: &JobTrigger, key: String) -> Result<SubmitOptions, String> {
+    SubmitOptions::new(key, trigger.namespace.clone(), trigger.priority, trigger.deadline_ms)
+        .map_err(|status| status.message().to_owned())
+}
+
+/// Records an error that prevents a trigger from advancing. Only the first of consecutive errors produces an alert.
+fn record_error(state: &TriggerState, fault: &ExecutionError) -> (TriggerState, Option<WebhookAlert>) {
+    let (mut next, name) = (state.clone(), &state.standing.trigger.name);
+    if next.standing.trouble.is_some() {
+        return (next, None);
+    }
+    warn!(trigger = name, error = %fault, "a trigger is blocked by an error and will retry");
+    let text = format!("trigger {name} is blocked: {}", next.standing.trouble.insert(format!("{:.MESSAGE$}", fault.message)));
+    let advice = "fix the cause; the trigger then resumes automatically without skipping any events".to_owned();
+    (
+        next,
+        Some(WebhookAlert::new(ulid::Ulid::new().to_string(), "trigger_failed", name, format_rfc3339(now_ns()), &text, advice)),
+    )
+}
+
+fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState]) -> Result<(), String> {
+    submit_options(trigger, String::new())?;
+    if !is_registry_name(&trigger.name) {
+        return Err(format!("invalid trigger name `{:.100}`; use only a-z, 0-9, `.`, `_` and `-`", trigger.name));
+    }
+    if others.len() >= MAX_TRIGGERS {
+        return Err(format!("a cluster can have at most {MAX_TRIGGERS} triggers; remove one first"));
+    }
+    let TriggerCondition::Job { name } = &trigger.cause else { return Ok(()) };
+    let mut others: Vec<&TriggerState> =
+        others.iter().filter(|other| other.standing.trigger.namespace == trigger.namespace).collect();
+    // Follow the chain of job triggers from this trigger's job, to detect a cycle.
+    let mut started = vec![job_name];
+    while let Some(job) = started.pop() {
+        if job == name {
+            return Err(format!("running `{job_name}` after `{name}` would create a cycle in which the job triggers itself"));
+        }
+        let downstream =
+            others.extract_if(.., |other| matches!(&other.standing.trigger.cause, TriggerCondition::Job { name } if name == job));
+        started.extend(downstream.map(|other| other.job_name.as_str()));
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Probability calibration and decision threshold tuning for binary classifiers.
+//!
+//! Both are fitted on held-out predictions: the model's own predictions for the validation split or, with
+//! cross-validation, the pooled out-of-fold predictions.
+
+use serde::{Deserialize, Serialize};
+use sheaf_dataflow::custom_metrics::CustomMetricPlan;
+use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_job::Job;
+use sheaf_learn::algorithm::{LearnError, MergeablePartial as _};
+use sheaf_learn::decision::calibration::ProbabilityCalibration;
+use sheaf_learn::decision::scores::ScoreDistribution;
+use sheaf_learn::decision::threshold::{ChosenThreshold, ThresholdCriterion};
+use sheaf_learn::decision::{DEFAULT_THRESHOLD, with_calibration_and_threshold};
+use sheaf_learn::model::Model;
+use sheaf_learn::shard::DataSplit;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_result::DecisionRule;
+
+use super::JobDriver;
+use super::evaluation_requests::{EvaluatedModel, EvaluationData};
+use super::folds::FoldResults;
+use super::held_out::HoldoutEvaluator;
+use super::lane::StageLane;
+
+#[derive(Default, Serialize, Deserialize)]
+struct FittedDecision {
+    calibration: Option<ProbabilityCalibration>,
+    chosen: Option<ChosenThreshold>,
+}
+
+/// Fits the calibration and threshold that the job requests and adds them to the model.
+///
+/// Returns their summary for the job result, if the job requests either.
+pub async fn run(
+    driver: &mut JobDriver,
+    job: &Job,
+    rows: &EvaluationData<'_>,
+    folds: Option<&FoldResults>,
+    artifact: &mut ModelArtifact,
+) -> Result<Option<DecisionRule>, ExecutionError> {
+    let evaluate = &job.evaluate;
+    if evaluate.calibrate.is_none() && evaluate.threshold.is_none() {
+        return Ok(None);
+    }
+    let FittedDecision { calibration, chosen } = match driver.enter_phase("decide", "").await? {
+        Some(decision) => decision,
+        None => {
+            let mut lane = StageLane::single(driver, rows.dataset);
+            let decision = fit_decision_rule(&mut lane, job, rows, folds, artifact).await?;
+            driver.record_lane_timings(lane.timings);
+            driver.finish_phase(&decision).await?;
+            decision
+        }
+    };
+    let ChosenThreshold { threshold, precision, recall } =
+        chosen.unwrap_or(ChosenThreshold { threshold: DEFAULT_THRESHOLD, precision: None, recall: None });
+    let on = evaluate.needs_holdout().then(|| folds.map_or(DataSplit::Validation.name(), FoldResults::split_name));
+    let by = evaluate.threshold.as_ref().map(ThresholdCriterion::describe);
+    let summary = DecisionRule {
+        threshold: Some(threshold),
+        by,
+        on: on.map(str::to_owned),
+        precision,
+        recall,
+        calibration: calibration.clone(),
+    };
+    artifact.model = with_calibration_and_threshold(&artifact.model, calibration, threshold);
+    Ok(Some(summary))
+}
+
+async fn fit_decision_rule(
+    lane: &mut StageLane<'_>,
+    job: &Job,
+    rows: &EvaluationData<'_>,
+    folds: Option<&FoldResults>,
+    artifact: &ModelArtifact,
+) -> Result<FittedDecision, ExecutionError> {
+    let mut models: Vec<(FeaturePipeline, Model)> = Vec::new();
+    match folds {
+        None => models.push((artifact.pipeline.clone(), artifact.model.clone())),
+        Some(folds) => {
+            for document in &folds.models {
+                models.push(lane.driver.context.documents.get(document).await?);
+            }
+        }
+    }
+    let views: Vec<EncodingSpec> =
+        (0..).zip(&models).map(|(fold, (pipeline, _))| HoldoutEvaluator::new(job, fold).view(pipeline)).collect();
+    let mut decision = FittedDecision::default();
+    if let Some(method) = job.evaluate.calibrate {
+        let fitted =
+            ProbabilityCalibration::fit(method, &pool_scores(lane, None, &pair_models_with_views(&views, &models)).await?);
+        decision.calibration = Some(fitted.map_err(|error| ExecutionError::from(error).context("evaluate.calibrate"))?);
+        models.iter_mut().for_each(|(_, model)| {
+            *model = with_calibration_and_threshold(model, decision.calibration.clone(), DEFAULT_THRESHOLD)
+        });
+    }
+    if let Some(rule) = &job.evaluate.threshold {
+        let chosen = choose_threshold(lane, rule, &rows.custom_metrics, &pair_models_with_views(&views, &models)).await?;
+        decision.chosen = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
+    }
+    Ok(decision)
+}
+
+fn pair_models_with_views<'a>(views: &'a [EncodingSpec], models: &'a [(FeaturePipeline, Model)]) -> Vec<EvaluatedModel<'a>> {
+    views.iter().zip(models).map(|(view, (pipeline, model))| EvaluatedModel { view, pipeline, model }).collect()
+}
+
+/// Chooses a threshold from the pooled validation predictions of these models. The inner error explains why none could
+/// be chosen.
+pub async fn choose_threshold(
+    lane: &mut StageLane<'_>,
+    rule: &ThresholdCriterion,
+    custom_metrics: &CustomMetricPlan,
+    subjects: &[EvaluatedModel<'_>],
+) -> Result<Result<ChosenThreshold, LearnError>, ExecutionError> {
+    let formula = rule.metric().and_then(|name| custom_metrics.formula(name));
+    let to_score = if matches!(rule, ThresholdCriterion::At(_)) { &[] } else { subjects };
+    Ok(rule.choose(&pool_scores(lane, formula.map(|_| custom_metrics), to_score).await?, formula))
+}
+
+async fn pool_scores(
+    lane: &mut StageLane<'_>,
+    custom_metrics: Option<&CustomMetricPlan>,
+    subjects: &[EvaluatedModel<'_>],
+) -> Result<ScoreDistribution, ExecutionError> {
+    let mut all = ScoreDistribution::default();
+    for subject in subjects {
+        all.merge(lane.compute(subject.scores_request(custom_metrics)).await?);
+    }
+    Ok(all)
+}

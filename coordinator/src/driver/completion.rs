@@ -1,0 +1,161 @@
+//! Job completion: stores the result, logs the outcome, deletes temporary files, and notifies the scheduler and
+//! watchers.
+
+use std::collections::BTreeSet;
+
+use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster::durable::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
+use sheaf_cluster::id::JobId;
+use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_records::documents::join;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind, truncate_message};
+use sheaf_records::gc_roots::{ROOTS_FILE, RUNNING_FILE};
+use sheaf_records::retry;
+use tracing::{error, info, warn};
+
+use super::{DriverOutput, checkpoint};
+use crate::context::{CoordinatorContext, now};
+use crate::crash;
+use crate::event_loop::{DriverStopReason, LoopInput};
+use crate::job_log;
+
+/// Completes a job with the given result.
+pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Result<DriverOutput, DriverStopReason>) {
+    let (outcome, mut ended) = match store_result(context, result).await {
+        Ok(settled) => settled,
+        Err(fault) => {
+            error!(%job, error = %fault, "the job's result could not be stored");
+            failure_outcome(fault)
+        }
+    };
+    store_log(context, job).await;
+    crash::point("before-end");
+    if let Err(fault) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
+        error!(%job, error = %fault, "could not record the job's end in the log");
+        ended = failure_outcome(fault.context("record the job's end")).1;
+    }
+    context.metrics.job_ended(job, &ended.state);
+    info!(%job, state = ended.state, "job ended");
+    delete_temporary_files(context, job).await;
+    context.events.send(LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() }));
+    context.feeds.for_job(job).send(Watch::Ended(ended));
+    // Store the job log again, now including its final line.
+    store_log(context, job).await;
+}
+
+/// Deletes the checkpoints and intermediate data of a job.
+async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
+    checkpoint::delete_all(context, job).await;
+    for kind in ["prepared", "exchange"] {
+        let area = join(&context.store_root, &format!("jobs/{job}/{kind}"));
+        if let Err(error) = retry::with_store_retries(|| context.stores.delete_folder(&area)).await {
+            warn!(%job, area, %error, "could not delete the job's intermediate data");
+        }
+    }
+    if let Err(error) = release_gc_roots(context, job).await {
+        warn!(%job, %error, "could not mark the job as ended in the store; it counts as running until the coordinator restarts");
+    }
+}
+
+/// Updates the garbage collection roots of a job whose end is logged, and removes its running marker.
+async fn release_gc_roots(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
+    let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
+    let Some(JobRecord { spec, state: JobState::Ended(outcome), .. }) = record else { return Ok(()) };
+    let result = match outcome {
+        JobOutcome::Succeeded { result } => Some(result),
+        JobOutcome::Failed { result, .. } => result,
+        JobOutcome::Cancelled => None,
+    };
+    context.write_gc_roots(job, [spec].into_iter().chain(result).collect(), true).await?;
+    context.registry.json_store().remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
+}
+
+/// Deletes the temporary files of jobs that a previous leader ended but did not clean up.
+pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended: BTreeSet<JobId>) {
+    // An embedded cluster has no ended jobs in its log, and its store may hold thousands of other jobs, so skip the
+    // listing.
+    if ended.is_empty() {
+        return;
+    }
+    let jobs = join(&context.store_root, "jobs");
+    let objects = match context.stores.list(&jobs).await {
+        Ok(objects) => objects,
+        Err(error) => {
+            return warn!(jobs, error = %ExecutionError::from(error), "could not list the store to clean up after ended jobs");
+        }
+    };
+    // Older releases did not write garbage collection roots, so jobs without them are cleaned up too.
+    let with_gc_roots: BTreeSet<&str> =
+        objects.iter().filter_map(|object| object.strip_suffix(ROOTS_FILE)?.rsplit('/').nth(1)).collect();
+    let job_to_clean = |object: &String| {
+        let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
+        let (job, kind) = (JobId(parts.next()?.to_owned()), parts.next()?);
+        ((matches!(kind, "prepared" | "exchange" | "checkpoints" | RUNNING_FILE) || !with_gc_roots.contains(job.0.as_str()))
+            && ended.contains(&job))
+        .then_some(job)
+    };
+    let jobs: BTreeSet<JobId> = objects.iter().filter_map(job_to_clean).collect();
+    for job in jobs {
+        info!(%job, "removing the job's leftover files");
+        delete_temporary_files(&context, &job).await;
+    }
+}
+
+/// Stores the job log. A failure is only logged, and does not change the job's outcome.
+async fn store_log(context: &CoordinatorContext, job: &JobId) {
+    if let Err(fault) = job_log::store(context, job).await {
+        warn!(%job, error = %fault, "the job's log lines cannot be stored");
+    }
+}
+
+/// Stores the job's result, and returns its outcome for the log and its final event for watchers.
+async fn store_result(
+    context: &CoordinatorContext,
+    result: Result<DriverOutput, DriverStopReason>,
+) -> Result<(JobOutcome, v1::JobEnded), ExecutionError> {
+    let mut ended = v1::JobEnded::default();
+    match result {
+        Ok(DriverOutput { result, violation: None }) => {
+            let document = context.documents.put(&result).await?;
+            ended.state = "succeeded".into();
+            ended.result = crate::service::jobs::serialize_result(context, result);
+            Ok((JobOutcome::Succeeded { result: document }, ended))
+        }
+        Ok(DriverOutput { result, violation: Some(message) }) => {
+            let message = truncate_message(message);
+            let document = context.documents.put(&result).await?;
+            ended.state = "failed".into();
+            ended.kind = v1::FailKind::Limit.into();
+            ended.message = message.clone();
+            ended.result = crate::service::jobs::serialize_result(context, result);
+            Ok((JobOutcome::Failed { kind: FailKind::Limit, message, result: Some(document) }, ended))
+        }
+        Err(DriverStopReason::Cancel) => {
+            ended.state = "cancelled".into();
+            Ok((JobOutcome::Cancelled, ended))
+        }
+        Err(DriverStopReason::Fail(fault)) => Ok(failure_outcome(fault)),
+    }
+}
+
+fn failure_outcome(fault: ExecutionError) -> (JobOutcome, v1::JobEnded) {
+    let kind = to_fail_kind(fault.kind);
+    let ended = v1::JobEnded {
+        state: "failed".into(),
+        kind: crate::service::jobs::wire_kind(kind).into(),
+        message: fault.message.clone(),
+        error: fault.errors.first().map(crate::service::jobs::wire_error),
+        result: String::new(),
+    };
+    (JobOutcome::Failed { kind, message: fault.message, result: None }, ended)
+}
+
+fn to_fail_kind(kind: ExecutionErrorKind) -> FailKind {
+    match kind {
+        ExecutionErrorKind::Job => FailKind::Job,
+        ExecutionErrorKind::Data => FailKind::Data,
+        ExecutionErrorKind::Limit => FailKind::Limit,
+        ExecutionErrorKind::Deadline => FailKind::Deadline,
+        ExecutionErrorKind::Internal => FailKind::Internal,
+    }
+}

@@ -1,0 +1,65 @@
+//! Evaluation and scoring with an existing model.
+//!
+//! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
+//! trained or published.
+
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_job::Job;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ExistingModelJob;
+use sheaf_records::job_result::{ModelIdentity, ResultState};
+
+use super::evaluation_requests::EvaluationData;
+use super::run::{self, JobReportBuilder};
+use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, thresholds, write_section};
+
+/// Runs all phases of the job.
+pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
+    let (job, model) = (&existing.job, &existing.model);
+    let planned = phases::plan_and_verify(driver, job).await?;
+    let dataset = phases::prepare(driver, job, &planned).await?;
+    let mut report = JobReportBuilder::new(&dataset);
+    report.checks = checks::run(driver, job, &planned, &dataset).await?;
+    report.model = Some(ModelIdentity {
+        name: model.name.clone().into(),
+        version: model.version.into(),
+        reference: Some(model.reference.clone()),
+        sha256: model.sha256.clone(),
+    });
+    if let Some(violation) = run::describe_failed_checks(&report.checks) {
+        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Failed), violation: Some(violation) });
+    }
+    let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
+    write_section::write_prepared(driver, job, &dataset, &mut report).await?;
+    write_section::write_features(driver, job, &artifact.pipeline, &planned, &dataset, &mut report).await?;
+    if existing.monitors {
+        return Box::pin(monitor::run(driver, existing, &artifact, (&planned, &dataset), report)).await;
+    }
+    if existing.evaluates() {
+        let view = evaluation_view(job, &artifact, true);
+        let rows = EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
+        run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
+    }
+    let mut violation = thresholds::check_thresholds(job, &mut report);
+    let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
+    let mut result = report.result(driver, job, state);
+    if let (Some(section), None) = (&job.predict, &violation) {
+        violation = predict::run_section(driver, job, section, model.clone(), &mut result).await?;
+    }
+    Ok(DriverOutput { result, violation })
+}
+
+/// Returns the encoded view for evaluating an existing model. Without `labels`, it contains only the features.
+///
+/// The target and weight columns may have different names than in the job that trained the model.
+pub fn evaluation_view(job: &Job, artifact: &ModelArtifact, labels: bool) -> EncodingSpec {
+    let mut view = EncodingSpec::features(job, &artifact.pipeline);
+    if !labels {
+        (view.target, view.weight) = (None, None);
+    }
+    if let (Some(target), Some(column)) = (&mut view.target, &job.columns.target) {
+        target.column.clone_from(column);
+    }
+    view
+}

@@ -1,0 +1,188 @@
+//! Output writing: writes the rows of a dataset to a local directory or an object store.
+//!
+//! Each chunk of shards becomes one Parquet file, in canonical order. The output is committed exactly once, even across
+//! failures.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow_schema::SchemaRef;
+use serde::{Deserialize, Serialize};
+use sheaf_cluster::stage::StagePlan;
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::microseconds;
+use sheaf_dataflow::output_rows::OutputRows;
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_job::{TableFormat, WriteMode};
+use sheaf_learn::drift::DriftCounts;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::output;
+use sheaf_records::stage_spec::{StageSpecification, decode_outputs};
+use sheaf_sql::session::create_session;
+
+use super::{JobDriver, phases};
+use crate::crash;
+use crate::event_loop::FinishedStage;
+use crate::stage_aggregator::StageOutput;
+
+/// The destination of an output.
+pub struct OutputDestination<'a> {
+    /// The location of the directory.
+    pub to: &'a str,
+    /// The write mode, which determines what happens to existing rows.
+    pub mode: WriteMode,
+    /// The format to use if the directory does not exist yet.
+    pub format: Option<TableFormat>,
+    /// The identity of the writer, which determines whether it may replace an existing output.
+    pub writer: String,
+    /// The name of the phase that writes the output.
+    pub phase: &'a str,
+    /// The detail shown next to the phase name.
+    pub detail: &'a str,
+}
+
+/// A committed output.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct WrittenOutput {
+    /// The location of the output.
+    pub path: String,
+    /// The number of rows written.
+    pub rows: u64,
+    /// The monitoring counts, if the rows are monitored and this leader wrote them.
+    #[serde(skip)]
+    pub tally: Option<DriftCounts>,
+}
+
+/// The output that workers are writing, until its commit begins.
+///
+/// A job's driver is dropped when a shard fails or the job is cancelled, so it cannot remove the files itself. Its supervisor
+/// holds a clone of this value and does it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StagedOutput(Arc<Mutex<Option<output::OutputCommitter>>>);
+
+impl StagedOutput {
+    fn replace(&self, output: Option<output::OutputCommitter>) -> Option<output::OutputCommitter> {
+        std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), output)
+    }
+
+    /// Removes the files of an output that was not committed.
+    pub(super) async fn discard(&self) {
+        if let Some(output) = self.replace(None) {
+            output.discard().await;
+        }
+    }
+}
+
+/// Writes an output as a separate phase.
+pub async fn write(
+    driver: &mut JobDriver,
+    dataset: &Dataset,
+    rows: OutputRows,
+    target: &OutputDestination<'_>,
+) -> Result<WrittenOutput, ExecutionError> {
+    if let Some(written) = driver.enter_phase(target.phase, target.detail).await? {
+        return Ok(written);
+    }
+    let stores = driver.context.stores.clone();
+    let destination = output::OutputTarget {
+        to: target.to.to_owned(),
+        mode: target.mode,
+        format: target.format,
+        writer: target.writer.clone(),
+        token: driver.job.0.clone(),
+    };
+    // A previous leader may have committed the output without journaling the phase.
+    let written = match destination.find_committed(&stores).await? {
+        Some((path, rows)) => WrittenOutput { path, rows, tally: None },
+        None => write_and_commit(driver, dataset, rows, &destination).await?,
+    };
+    crash::point("after-output");
+    driver.finish_phase(&written).await?;
+    Ok(written)
+}
+
+async fn write_and_commit(
+    driver: &mut JobDriver,
+    dataset: &Dataset,
+    rows: OutputRows,
+    destination: &output::OutputTarget,
+) -> Result<WrittenOutput, ExecutionError> {
+    let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
+    let mut output = destination.open(&driver.context.stores).await?;
+    let rows = match output.plan_layout(schema).await {
+        Ok(Some(layout)) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
+        Ok(None) => rows,
+        Err(fault) => {
+            output.discard().await;
+            return Err(fault);
+        }
+    };
+    let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
+    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    let work = StageSpecification::Write { dataset: dataset.clone(), rows, chunks, to: Some(output.staging()) };
+    driver.staged.replace(Some(output));
+    let ended = driver.run_next_stage(plan, work, false).await?;
+    let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&ended)?.into_iter().flatten().collect();
+    let rows: u64 = files.iter().map(|file| file.rows).sum();
+    if rows != dataset.rows() {
+        return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
+    }
+    let output =
+        driver.staged.replace(None).ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
+    Ok(WrittenOutput { path: output.commit(files).await?, rows, tally: extract_monitoring_counts(&ended)? })
+}
+
+/// Scores the rows to collect monitoring counts, without writing anything.
+pub async fn collect_monitoring_counts(
+    driver: &mut JobDriver,
+    dataset: &Dataset,
+    rows: OutputRows,
+) -> Result<DriftCounts, ExecutionError> {
+    let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
+    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    let ended = driver
+        .run_next_stage(plan, StageSpecification::Write { dataset: dataset.clone(), rows, chunks, to: None }, false)
+        .await?;
+    extract_monitoring_counts(&ended)?
+        .ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
+}
+
+fn extract_monitoring_counts(ended: &FinishedStage) -> Result<Option<DriftCounts>, ExecutionError> {
+    let StageOutput::Outputs(bytes) = &ended.product else { return Ok(None) };
+    Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.tally))
+}
+
+/// Chooses the timestamp unit of the output, and returns the rows to write with their schema.
+///
+/// Timestamps are converted to microseconds if a pass over the data shows that this loses no precision.
+async fn choose_timestamp_unit(
+    driver: &mut JobDriver,
+    dataset: &Dataset,
+    rows: OutputRows,
+) -> Result<(OutputRows, SchemaRef), ExecutionError> {
+    let stores = &driver.context.stores;
+    let read = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
+    let written = rows.compile(SchemaRef::clone(&read), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
+    let (columns, chunks) =
+        (microseconds::columns_to_check(&read, &written), file_boundaries(dataset.boundaries(), dataset.shards()));
+    if columns.is_empty() {
+        return Ok((rows, written));
+    }
+    let plan = StagePlan::tasks(chunks.len() as u32 - 1);
+    let ended =
+        driver.run_next_stage(plan, StageSpecification::Times { dataset: dataset.clone(), columns, chunks }, false).await?;
+    Ok(match phases::task_outputs::<bool>(&ended)?.contains(&false) {
+        true => (rows, written),
+        false => (OutputRows::InMicroseconds(Box::new(rows)), microseconds::convert_schema(&written)),
+    })
+}
+
+/// Returns the first shard of each output file, followed by the number of shards. There is one file per load unit that
+/// starts a shard.
+pub fn file_boundaries(mut boundaries: Vec<u32>, shards: u32) -> Vec<u32> {
+    if boundaries.first() != Some(&0) {
+        boundaries.insert(0, 0);
+    }
+    boundaries.retain(|b| *b < shards);
+    boundaries.push(shards);
+    boundaries
+}

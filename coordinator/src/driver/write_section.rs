@@ -1,0 +1,83 @@
+//! Intermediate outputs requested by a job's `write` section: the prepared rows and the feature matrix.
+
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::matrix::FeatureMatrixSpec;
+use sheaf_dataflow::output_rows::OutputRows;
+use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter};
+use sheaf_dataflow::plan::DatasetPlan;
+use sheaf_dataflow::split::SplitRule;
+use sheaf_job::Job;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::output_owner;
+
+use super::JobDriver;
+use super::run::JobReportBuilder;
+use super::write_output::{self, OutputDestination};
+
+/// Writes the prepared rows, if the job asks for them.
+pub async fn write_prepared(
+    driver: &mut JobDriver,
+    job: &Job,
+    dataset: &Dataset,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let Some(to) = &job.write.prepared else { return Ok(()) };
+    let target = OutputDestination {
+        to,
+        mode: job.write.mode,
+        format: job.write.format,
+        writer: output_owner(job, "prepared"),
+        phase: "write prepared",
+        detail: "",
+    };
+    report.outputs.push(write_output::write(driver, dataset, OutputRows::Prepared, &target).await?.path);
+    Ok(())
+}
+
+/// Writes the feature matrix, if the job asks for it.
+pub async fn write_features(
+    driver: &mut JobDriver,
+    job: &Job,
+    pipeline: &FeaturePipeline,
+    planned: &DatasetPlan,
+    dataset: &Dataset,
+    report: &mut JobReportBuilder,
+) -> Result<(), ExecutionError> {
+    let Some(to) = &job.write.features else { return Ok(()) };
+    let left_out = if driver.warm_start_model.is_some() { Vec::new() } else { unencoded_columns(job, planned)? };
+    for column in left_out {
+        driver.warn(format!(
+            "write.features: column `{column}` is omitted because it is not numeric and no feature step encodes it"
+        ));
+    }
+    let matrix = feature_matrix(job, pipeline, dataset);
+    let target = OutputDestination {
+        to,
+        mode: job.write.mode,
+        format: job.write.format,
+        writer: output_owner(job, "features"),
+        phase: "write features",
+        detail: "",
+    };
+    report.outputs.push(write_output::write(driver, dataset, OutputRows::Features(Box::new(matrix)), &target).await?.path);
+    Ok(())
+}
+
+/// Returns the feature columns that are missing from the matrix because nothing encodes them. An existing model has
+/// none.
+fn unencoded_columns(job: &Job, planned: &DatasetPlan) -> Result<Vec<String>, ExecutionError> {
+    match job.model {
+        None => Ok(PipelineFitter::new(job, &planned.schema).map_err(ExecutionError::job)?.unencoded_columns()),
+        Some(_) => Ok(Vec::new()),
+    }
+}
+
+/// Describes the feature matrix. The key, target, weight and offset columns are included if the dataset has them.
+fn feature_matrix(job: &Job, pipeline: &FeaturePipeline, dataset: &Dataset) -> FeatureMatrixSpec {
+    let columns = &job.columns;
+    let roles = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();
+    let exists = |name: &&String| dataset.columns.iter().any(|column| column.name == **name);
+    let carried = columns.key.iter().chain(roles).filter(exists).cloned().collect();
+    let split = job.split.as_ref().map(|_| SplitRule::for_job(job));
+    FeatureMatrixSpec { pipeline: pipeline.clone(), carried, split }
+}

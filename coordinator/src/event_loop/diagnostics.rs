@@ -1,0 +1,79 @@
+//! Diagnostics for users: writes scheduling events to the job log, and adds the data location to job failures.
+
+use sheaf_cluster::durable::FailKind;
+use sheaf_cluster::id::{JobId, StageId};
+use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
+use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use tracing::{info, warn};
+
+use super::EventLoop;
+use crate::context::now;
+
+/// A line of a job's log.
+struct SchedulingLogLine {
+    is_warning: bool,
+    what: &'static str,
+    text: String,
+    phase: String,
+    step: Option<u64>,
+    worker: Option<u64>,
+    /// The affected shard ranges, such as `4..9,12..13`.
+    shards: String,
+}
+
+impl EventLoop {
+    /// Appends the file and rows of the failing shard to a message.
+    pub(super) fn with_data_location(&self, message: String, shard: Option<(StageId, u32)>) -> String {
+        let location = shard.and_then(|(stage, shard)| Some(self.stages.get(&stage)?.launch.spec.describe_source(shard)));
+        match location.filter(|location| !location.is_empty()) {
+            Some(location) => format!("{message} ({location})"),
+            None => message,
+        }
+    }
+
+    /// Records a scheduling event in the job log and the metrics.
+    pub(super) fn record_scheduling_event(&mut self, note: SchedulingNote) {
+        let SchedulingNote { stage, step, worker, shards, kind: what, text } = note;
+        if what == SchedulingNoteKind::Excluded
+            && let Some(entry) = worker.and_then(|worker| self.workers.get_mut(&worker))
+        {
+            entry.summary.trouble.clone_from(&text);
+        }
+        let phase = self.stages.get(&stage).map(|entry| entry.launch.phase.clone()).unwrap_or_default();
+        let (step, worker) = (step.map(|step| step.0), worker.map(|worker| worker.0));
+        self.metrics.record_scheduling_event(what.name(), shards.iter().map(|r| r.len() as u64).sum());
+        let shards = shards.iter().map(|r| format!("{}..{}", r.start, r.end)).collect::<Vec<_>>().join(",");
+        self.log(
+            &stage.job,
+            &SchedulingLogLine { is_warning: what.is_problem(), what: what.name(), text, phase, step, worker, shards },
+        );
+    }
+
+    /// Writes a line to both the job log and the process log.
+    fn log(&self, job: &JobId, line: &SchedulingLogLine) {
+        let SchedulingLogLine { is_warning: trouble, what, text, phase, step, worker, shards } = line;
+        match trouble {
+            true => warn!(%job, phase, step, worker, shards, what, "{text}"),
+            false => info!(%job, phase, step, worker, shards, what, "{text}"),
+        }
+        let level = if *trouble { "warn" } else { "info" }.to_owned();
+        let (time_ms, phase, text) = (now().0, phase.clone(), text.clone());
+        self.feeds.for_job(job).send(Watch::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
+    }
+
+    /// Builds the error of a failed job. It keeps the kind that the worker reported, because the scheduler only knows
+    /// the message.
+    pub(super) fn build_job_error(&self, job: &JobId, kind: FailKind, message: String) -> ExecutionError {
+        let worker_error = self.stages.iter().filter(|(stage, _)| stage.job == *job).find_map(|(_, entry)| entry.fault.as_ref());
+        let kind = match (kind, worker_error) {
+            (FailKind::Data | FailKind::Input | FailKind::Job, Some(fault)) => fault.kind,
+            (FailKind::Job, None) => ExecutionErrorKind::Job,
+            (FailKind::Input | FailKind::Data, None) => ExecutionErrorKind::Data,
+            (FailKind::Limit, _) => ExecutionErrorKind::Limit,
+            (FailKind::Deadline, _) => ExecutionErrorKind::Deadline,
+            (FailKind::Internal, _) => ExecutionErrorKind::Internal,
+        };
+        ExecutionError::new(kind, message)
+    }
+}

@@ -1,0 +1,169 @@
+//! Reduce-scatter and relayed broadcasts in the event loop: sends workers their peers' addresses and their reduce
+//! tasks, and looks up payloads by content key.
+
+use bytes::Bytes;
+use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
+use sheaf_cluster::id::{StageId, WorkerId};
+use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ShuffleCapacity};
+use sheaf_proto::v1::{self, join_cluster_response::Command as Wire};
+use sheaf_runtime::broadcast::compute_transient_key;
+
+use super::{EventLoop, MAX_INLINE_BYTES, wire_ranges};
+use crate::stage_aggregator::AggregatorCommand;
+
+/// With fewer workers, the extra round trips of an exchange cost more than the coordinator's merging.
+const MIN_WORKERS: usize = 4;
+/// The same holds below this size of all partials of a step together.
+const MIN_BYTES: u64 = 4 << 20;
+
+/// When workers exchange partials and relay broadcasts among themselves. The choice never changes a result.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ReduceScatterMode {
+    /// For large steps on four or more workers, and for large shuffles of row values on any number.
+    #[default]
+    Auto,
+    /// For every step that the algorithm can partition.
+    Always,
+    /// Never: all training traffic passes through the coordinator.
+    Never,
+}
+
+/// Bytes for workers. Large ones have a content key, by which workers fetch them in pieces.
+#[derive(Debug, Clone, Default)]
+pub struct KeyedPayload {
+    pub(super) bytes: Bytes,
+    /// Empty for bytes that are sent as they are.
+    pub(super) key: String,
+}
+
+impl KeyedPayload {
+    /// Hashes large bytes, and so must not be called by the event loop.
+    pub(crate) fn new(bytes: Vec<u8>) -> Self {
+        let key = if bytes.len() > MAX_INLINE_BYTES { compute_transient_key(&bytes) } else { String::new() };
+        Self { bytes: bytes.into(), key }
+    }
+
+    pub(crate) fn without_key(bytes: Vec<u8>) -> Self {
+        Self { bytes: bytes.into(), key: String::new() }
+    }
+
+    /// Returns the bytes, unless they are fetched by key.
+    pub(crate) fn inline_bytes(&self) -> Bytes {
+        if self.key.is_empty() { self.bytes.clone() } else { Bytes::new() }
+    }
+}
+
+impl EventLoop {
+    fn min_workers(&self) -> usize {
+        match self.reduce_scatter {
+            ReduceScatterMode::Auto => MIN_WORKERS,
+            ReduceScatterMode::Always => 1,
+            ReduceScatterMode::Never => usize::MAX,
+        }
+    }
+
+    /// Returns whether there are enough workers, and none of them is of a release without the exchange.
+    fn can_exchange(&self) -> bool {
+        self.workers.len() >= self.min_workers() && self.workers.values().all(|entry| !entry.peer_address.is_empty())
+    }
+
+    /// Describes the cluster for the next step of a stage.
+    pub(super) fn create_offer(&self, stage: &StageId) -> ExchangeOffer {
+        let members = self.engine.progress(stage).map_or(0, |progress| progress.workers);
+        // A worker without a load unit computes nothing, and so owns nothing.
+        let workers = members.min(self.stages.get(stage).map_or(0, |entry| entry.units));
+        let shuffle = self.measure_shuffle_capacity(workers as u32);
+        let workers = if self.can_exchange() && workers >= self.min_workers() { workers as u32 } else { 0 };
+        let min_bytes = if self.reduce_scatter == ReduceScatterMode::Always { 0 } else { MIN_BYTES };
+        ExchangeOffer { workers, min_bytes, are_caches_lost: false, shuffle }
+    }
+
+    /// Returns the capacity of this many workers for a shuffle of row values. The worker with the least free memory limits it.
+    fn measure_shuffle_capacity(&self, workers: u32) -> ShuffleCapacity {
+        if self.reduce_scatter == ReduceScatterMode::Never || self.workers.values().any(|entry| entry.peer_address.is_empty()) {
+            return ShuffleCapacity::default();
+        }
+        let measure = |summary: &v1::WorkerSummary| {
+            // A worker's cache always leaves this much for running work. Of the other free memory a step takes only a quarter,
+            // because the last heartbeat may be outdated and other stages run at the same time.
+            let reserved = (summary.memory_bytes / 5).min(256 << 20);
+            reserved.max(summary.memory_bytes.saturating_sub(reserved + summary.cache_bytes) / 4)
+        };
+        let bytes_per_worker = self.workers.values().map(|entry| measure(&entry.summary)).min().unwrap_or_default();
+        ShuffleCapacity { workers, bytes_per_worker }
+    }
+
+    /// Sends a worker the addresses of all workers, if it needs them and they have changed. This is done just before they are
+    /// used, so that starting a hundred workers does not send ten thousand lists.
+    pub(super) fn send_peers(&mut self, worker: WorkerId) {
+        // Numbers only rise, so the count and the highest number identify the set of workers.
+        let current = self.workers.last_key_value().map(|(last, _)| (self.workers.len(), *last));
+        let Some(entry) = self.workers.get(&worker).filter(|entry| entry.known_peers != current) else { return };
+        // A step that began with enough workers needs the addresses to its end.
+        let is_exchanging = self.stages.values().any(|stage| stage.exchange.is_some());
+        if entry.peer_address.is_empty() || (entry.known_peers.is_none() && !is_exchanging && !self.can_exchange()) {
+            return;
+        }
+        let reachable = self.workers.iter().filter(|(_, entry)| !entry.peer_address.is_empty());
+        let peers = reachable.map(|(worker, entry)| v1::Peer { worker: worker.0, address: entry.peer_address.clone() }).collect();
+        self.send_to_worker(worker, Wire::Peers(v1::Peers { peers }));
+        if let Some(entry) = self.workers.get_mut(&worker) {
+            entry.known_peers = current;
+        }
+    }
+
+    pub(super) fn execute_exchange(
+        &mut self,
+        message: ExchangeMessage<ExchangeCommand>,
+        payload: Option<(WorkerId, Option<Bytes>)>,
+    ) {
+        let ExchangeMessage { stage, step, body } = message;
+        if let ExchangeCommand::Reduce { worker, .. } = &body {
+            self.send_peers(*worker);
+        }
+        let Some(entry) = self.stages.get_mut(&stage) else { return };
+        match body {
+            ExchangeCommand::Reduce { worker, token, partition, holders } => {
+                let Some(task) = entry.exchange.as_ref().and_then(|plan| plan.tasks.get(partition as usize)?.as_ref()) else {
+                    return;
+                };
+                let holders = holders.iter().filter(|_| task.needs_partials);
+                let holders =
+                    holders.map(|(holder, ranges)| v1::PartialHolder { worker: holder.0, ranges: wire_ranges(ranges.clone()) });
+                let request = task.request.inline_bytes();
+                self.metrics.step_input_sent(request.len());
+                let reduce = v1::Reduce {
+                    stage: Some((&stage).into()),
+                    step: step.0,
+                    token: Some(token.into()),
+                    partition,
+                    holders: holders.collect(),
+                    request,
+                    request_key: task.request.key.clone(),
+                };
+                self.send_to_worker(worker, Wire::Reduce(reduce));
+            }
+            ExchangeCommand::AcceptResult { partition } => {
+                let Some((worker, result)) = payload else { return };
+                let result = result.unwrap_or_default();
+                self.metrics.partition_reduced();
+                entry.timings.count_result(worker.0, result.len() as u64);
+                entry.launch.aggregator.send(AggregatorCommand::Gather(partition, result));
+            }
+            ExchangeCommand::Abort => {
+                self.metrics.exchange_aborted();
+                let host = entry.launch.aggregator.clone();
+                host.send(AggregatorCommand::Repeat(self.create_offer(&stage)));
+            }
+        }
+    }
+
+    /// Returns the step input, reduce request or broadcast variable with this key from any open stage.
+    pub(super) fn find_payload(&self, key: &str) -> Option<Bytes> {
+        let mut payloads = self.stages.values().flat_map(|entry| {
+            let requests = entry.exchange.iter().flat_map(|plan| plan.tasks.iter().flatten()).map(|task| &task.request);
+            std::iter::once(&entry.step_input).chain(requests).chain(entry.broadcast_variables.iter().rev())
+        });
+        payloads.find(|payload| payload.key == key).map(|payload| payload.bytes.clone())
+    }
+}

@@ -1,0 +1,181 @@
+//! Statistics kept by the event loop: step clocks, stage timings, and per-worker activity.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use sheaf_cluster::SchedulerEvent;
+use sheaf_cluster::id::{JobId, StageId, Step, WorkerId};
+use sheaf_proto::v1;
+
+use super::{EventLoop, StageEntry};
+use crate::stage_timings::{StageTimings, StepClock, WorkerStageTimings};
+
+/// The window over which a worker's throughput is measured.
+const RATE_WINDOW: Duration = Duration::from_secs(10);
+
+/// The number of ended jobs whose timings are retained.
+const MAX_ENDED_JOBS: usize = 100;
+
+/// The activity of a worker since it joined.
+#[derive(Debug, Default)]
+pub(super) struct WorkerActivity {
+    totals: WorkerStageTimings,
+    last_heartbeat: v1::Heartbeat,
+    /// Recent row counts, each with the time at which it was reported.
+    recent: VecDeque<(Instant, u64)>,
+}
+
+impl WorkerActivity {
+    fn record_times(&mut self, spent: &v1::Spent, now: Instant) {
+        self.totals.read_ns += spent.read_ns;
+        self.totals.compute_ns += spent.compute_ns;
+        self.totals.merge_ns += spent.merge_ns;
+        self.totals.rows += spent.rows;
+        self.totals.bytes_read += spent.bytes_read;
+        self.recent.push_back((now, spent.rows));
+        self.evict_old_reports(now);
+    }
+
+    fn evict_old_reports(&mut self, now: Instant) {
+        while self.recent.front().is_some_and(|(then, _)| now.saturating_duration_since(*then) > RATE_WINDOW) {
+            self.recent.pop_front();
+        }
+    }
+
+    /// Returns the recent throughput in rows per second. It falls to 0 if the worker stops reporting.
+    fn rows_per_second(&self, now: Instant) -> f64 {
+        let recent = || self.recent.iter().filter(|(then, _)| now.saturating_duration_since(*then) <= RATE_WINDOW);
+        let Some((first, _)) = recent().next() else { return 0.0 };
+        let seconds = now.saturating_duration_since(*first).as_secs_f64().max(1.0);
+        recent().map(|(_, rows)| *rows).sum::<u64>() as f64 / seconds
+    }
+}
+
+impl StageEntry {
+    /// Returns the stage's timings up to now.
+    pub(super) fn current_timings(&self) -> StageTimings {
+        StageTimings { wall_ns: self.opened.elapsed().as_nanos() as u64, ..self.timings.clone() }
+    }
+}
+
+impl EventLoop {
+    /// Returns the clock of a stage's current step.
+    pub(super) fn clock(&mut self, stage: &StageId) -> Option<&mut StepClock> {
+        self.stages.get_mut(stage)?.clock.as_mut()
+    }
+
+    /// Adds a worker's reported times to the stage's timings and, if they belong to the current step, to the step
+    /// clock.
+    pub(super) fn record_worker_times(&mut self, worker: WorkerId, stage: &StageId, step: Step, spent: &v1::Spent) {
+        let Some(entry) = self.stages.get_mut(stage) else { return };
+        entry.timings.record_worker_times(worker.0, spent, entry.steps == entry.resumed_steps);
+        if let Some(clock) = entry.clock.as_mut().filter(|_| entry.step == step) {
+            clock.record_worker_times(worker.0, spent);
+        }
+        self.metrics.record_worker_times(spent);
+        if let Some(worker) = self.workers.get_mut(&worker) {
+            worker.activity.record_times(spent, Instant::now());
+        }
+    }
+
+    /// Stops the clock of the current step, if there is one, and records its timings.
+    pub(super) fn end_step(&mut self, stage: &StageId) {
+        let Some(entry) = self.stages.get_mut(stage) else { return };
+        let Some(ended) = entry.clock.take().and_then(|clock| clock.end(Instant::now(), &mut entry.timings)) else { return };
+        self.metrics.record_step(&ended.totals);
+        for (worker, ns) in ended.waited {
+            if let Some(worker) = self.workers.get_mut(&WorkerId(worker)) {
+                worker.activity.totals.wait_ns += ns;
+            }
+        }
+    }
+
+    /// Records that a worker has left, so that it is no longer counted as idle.
+    pub(super) fn record_worker_left(&mut self, worker: WorkerId, reason: &str) {
+        self.metrics.worker_left(reason);
+        for clock in self.stages.values_mut().filter_map(|entry| entry.clock.as_mut()) {
+            clock.record_worker_loss(worker.0);
+        }
+    }
+
+    /// Records a worker's heartbeat.
+    pub(super) fn record_heartbeat(&mut self, worker: WorkerId, beat: &v1::Heartbeat) {
+        if let Some(entry) = self.workers.get_mut(&worker) {
+            entry.activity.last_heartbeat = *beat;
+        }
+        self.dispatch(SchedulerEvent::Heartbeat { worker });
+    }
+
+    /// Records and returns the timings of a stage that has finished or been abandoned.
+    pub(super) fn record_stage_timings(&mut self, stage: &StageId) -> StageTimings {
+        let Some(entry) = self.stages.get(stage) else { return StageTimings::default() };
+        let timings = entry.current_timings();
+        self.finished_timings.entry(stage.job.clone()).or_default().push((entry.launch.phase.clone(), timings.clone()));
+        timings
+    }
+
+    /// Retains the timings of an ended job, and evicts those of the oldest ended jobs.
+    pub(super) fn retain_job_timings(&mut self, job: &JobId) {
+        if self.finished_timings.contains_key(job) && !self.ended_jobs.contains(job) {
+            self.ended_jobs.push_back(job.clone());
+        }
+        while self.ended_jobs.len() > MAX_ENDED_JOBS {
+            if let Some(oldest) = self.ended_jobs.pop_front() {
+                self.finished_timings.remove(&oldest);
+            }
+        }
+    }
+
+    /// Returns the timings of a job's stages so far, finished stages first.
+    pub(super) fn job_timings(&self, job: &JobId) -> Vec<(String, StageTimings)> {
+        let mut timings = self.finished_timings.get(job).cloned().unwrap_or_default();
+        let open = self.stages.iter().filter(|(stage, _)| stage.job == *job);
+        timings.extend(open.map(|(_, entry)| (entry.launch.phase.clone(), entry.current_timings())));
+        timings
+    }
+
+    /// Returns the status of every connected worker.
+    pub(super) fn worker_summaries(&self) -> Vec<v1::WorkerSummary> {
+        let now = Instant::now();
+        let statuses = self.engine.workers();
+        let status = |worker: WorkerId| statuses.iter().find(|status| status.worker == worker);
+        let summary = |(worker, entry): (&WorkerId, &super::WorkerEntry)| {
+            let (totals, beat) = (&entry.activity.totals, &entry.activity.last_heartbeat);
+            let mut summary = entry.summary.clone();
+            summary.cache_bytes = beat.cache_bytes;
+            summary.spilled_bytes = beat.spilled_bytes;
+            summary.rows = totals.rows;
+            summary.read_ns = totals.read_ns;
+            summary.compute_ns = totals.compute_ns;
+            summary.merge_ns = totals.merge_ns;
+            summary.wait_ns = totals.wait_ns;
+            summary.rows_per_second = entry.activity.rows_per_second(now);
+            if let Some(status) = status(*worker) {
+                summary.owed_shards = u64::from(status.outstanding_shards);
+                summary.seen_ms = status.seen.0;
+                summary.state = if status.draining { "draining" } else { "ready" }.into();
+            }
+            summary
+        };
+        self.workers.iter().map(summary).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throughput_falls_to_zero_when_a_worker_stops_reporting() {
+        let start = Instant::now();
+        let mut activity = WorkerActivity::default();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for second in 0..30 {
+            activity.record_times(&v1::Spent { rows: 100, ..Default::default() }, at(second));
+        }
+        assert_eq!(activity.rows_per_second(at(30)), 100.0);
+        assert!(activity.recent.len() <= 11);
+        assert_eq!(activity.rows_per_second(at(60)), 0.0);
+        assert_eq!(activity.totals.rows, 3000);
+    }
+}

@@ -1,0 +1,123 @@
+//! Job log persistence: stores each job's log lines as JSON Lines under `jobs/ID/`.
+//!
+//! The file is written while the job runs and when it ends. It is read when the job's feed is no longer in memory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sheaf_cluster::id::JobId;
+use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_records::documents::join;
+use sheaf_records::error::ExecutionError;
+use tracing::warn;
+
+use crate::context::CoordinatorContext;
+
+/// The interval at which new lines are stored. It bounds the lines lost in a leader failure.
+const STORE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A log line as stored.
+#[derive(Debug, Serialize, Deserialize)]
+struct StoredLogLine {
+    time_ms: u64,
+    level: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    phase: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    step: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    worker: Option<u64>,
+    text: String,
+}
+
+fn location(context: &CoordinatorContext, job: &JobId) -> String {
+    join(&context.store_root, &format!("jobs/{job}/log.jsonl"))
+}
+
+/// Writes all of a job's current log lines to the store.
+pub async fn store(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
+    let _guard = context.feeds.lock_for_storing().await;
+    let (lines, _, _) = context.feeds.for_job(job).lines_since(0);
+    let mut text = String::new();
+    for v1::LogLine { time_ms, level, phase, step, worker, text: message } in lines {
+        let line = StoredLogLine { time_ms, level, phase, step, worker, text: message };
+        text.push_str(&serde_json::to_string(&line).map_err(|e| ExecutionError::internal(format!("write log line: {e}")))?);
+        text.push('\n');
+    }
+    Ok(context.stores.put_atomic(&location(context, job), Bytes::from(text)).await?)
+}
+
+/// Reads a job's stored log lines. Returns an empty list if there is no log file.
+pub async fn load(context: &CoordinatorContext, job: &JobId) -> Result<Vec<v1::LogLine>, ExecutionError> {
+    let location = location(context, job);
+    if context.stores.size(&location).await?.is_none() {
+        return Ok(Vec::new());
+    }
+    let bytes = context.stores.get(&location).await?;
+    let text = std::str::from_utf8(&bytes).map_err(|e| ExecutionError::internal(format!("read {location}: {e}")))?;
+    text.lines()
+        .enumerate()
+        .map(|(index, line)| {
+            let StoredLogLine { time_ms, level, phase, step, worker, text } = serde_json::from_str(line)
+                .map_err(|e| ExecutionError::internal(format!("read {location}: line {}: {e}", index + 1)))?;
+            Ok(v1::LogLine { time_ms, level, phase, step, worker, text })
+        })
+        .collect()
+}
+
+/// Loads the lines that a previous leader stored into the feeds of unfinished jobs.
+///
+/// An unreadable log produces a warning, and does not prevent the job from resuming.
+pub async fn restore(context: &CoordinatorContext, jobs: &[JobId]) {
+    for job in jobs {
+        let feed = context.feeds.for_job(job);
+        match load(context, job).await {
+            Ok(lines) => feed.restore(lines),
+            Err(fault) => warn!(%job, error = %fault, "the job's earlier log lines cannot be read"),
+        }
+        let text = "a coordinator has started and is resuming the job".to_owned();
+        feed.send(Watch::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));
+    }
+}
+
+/// Stores the lines of all unfinished jobs during a graceful shutdown.
+pub async fn flush(context: &CoordinatorContext) {
+    for (job, feed) in context.feeds.all() {
+        let (lines, _, ended) = feed.lines_since(0);
+        if !ended && !lines.is_empty() {
+            warn_on_failure(&job, store(context, &job).await);
+        }
+    }
+}
+
+/// Logs a failure to store a job log, which is never fatal.
+fn warn_on_failure(job: &JobId, stored: Result<(), ExecutionError>) {
+    if let Err(fault) = stored {
+        warn!(%job, error = %fault, "the job's log lines cannot be stored");
+    }
+}
+
+/// Stores the new lines of all jobs periodically, for as long as the coordinator is the leader.
+pub async fn store_periodically(context: CoordinatorContext) {
+    let mut stored: BTreeMap<JobId, u64> = BTreeMap::new();
+    let mut ticks = tokio::time::interval(STORE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let feeds = context.feeds.all();
+        stored.retain(|job, _| feeds.iter().any(|(known, _)| known == job));
+        for (job, feed) in feeds {
+            let (lines, newest, ended) = feed.lines_since(stored.get(&job).copied().unwrap_or(0));
+            if ended || lines.is_empty() {
+                // An ended job has already stored all its lines, and a job without new lines needs no write.
+                continue;
+            }
+            match store(&context, &job).await {
+                Ok(()) => drop(stored.insert(job, newest)),
+                Err(fault) => warn!(%job, error = %fault, "the job's log lines cannot be stored"),
+            }
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Registry of running and recently finished SQL queries: ad-hoc queries and the `prepare` queries of jobs.
+//!
+//! The registry is held only in the leader's memory. An ad-hoc query does not survive a coordinator restart, and the
+//! stages of a job's query are also written to the job log.
+
+mod metrics;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use sheaf_cluster::id::JobId;
+use sheaf_proto::v1;
+use sheaf_query::QueryProgressTracker;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+pub use self::metrics::SqlQueryMetrics;
+pub use self::wire::AdHocQueryInfo;
+use crate::context::now;
+
+/// The number of finished queries that are retained, separately for ad-hoc queries and job queries.
+const MAX_FINISHED_QUERIES: usize = 100;
+
+/// The number of characters in a query id after the leading `Q`.
+const ID_SUFFIX_LEN: usize = 9;
+
+/// The running and recently finished queries. It is cheap to clone.
+#[derive(Clone)]
+pub struct QueryRegistry {
+    /// Running queries are in start order. A query moves to the back when it finishes.
+    entries: Arc<Mutex<Vec<QueryEntry>>>,
+    metrics: SqlQueryMetrics,
+}
+
+/// The final state of a query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QueryEndState {
+    /// The query succeeded with this number of rows.
+    Succeeded(u64),
+    /// The query failed with this error.
+    Failed(String),
+    /// A user cancelled the query, or its client disconnected.
+    Cancelled,
+}
+
+/// A handle to a registered query. Dropping it before [`Self::end`] marks the query as cancelled.
+pub struct QueryRegistration {
+    /// The query id.
+    pub id: String,
+    /// The tracker to which the query engine reports progress.
+    pub progress: QueryProgressTracker,
+    /// Triggered when the query is cancelled.
+    pub cancel: CancellationToken,
+    registry: QueryRegistry,
+}
+
+struct QueryEntry {
+    id: String,
+    owner: QueryOwner,
+    progress: QueryProgressTracker,
+    cancel: CancellationToken,
+    started_ms: u64,
+    /// The end time in milliseconds and the final state, once the query has finished.
+    end: Option<(u64, QueryEndState)>,
+}
+
+/// The origin of a query.
+#[derive(Debug, PartialEq, Eq)]
+pub enum QueryOwner {
+    /// An ad-hoc query whose client is waiting for the rows.
+    AdHoc(AdHocQueryInfo),
+    /// The `prepare` query of a job.
+    Job(JobId),
+}
+
+/// Returns whether an id or id prefix refers to an ad-hoc query. Job ids start with a digit.
+pub fn is_query_id(id: &str) -> bool {
+    id.starts_with(['Q', 'q'])
+}
+
+impl QueryRegistry {
+    /// Creates an empty registry.
+    pub fn new(metrics: SqlQueryMetrics) -> Self {
+        Self { entries: Arc::default(), metrics }
+    }
+
+    /// Registers a query that is starting.
+    pub fn register(&self, owner: QueryOwner) -> QueryRegistration {
+        // The end of a ULID is its random part.
+        let id = format!("Q{}", &ulid::Ulid::new().to_string()[ulid::ULID_LEN - ID_SUFFIX_LEN..]);
+        let (progress, cancel) = (QueryProgressTracker::default(), CancellationToken::new());
+        let registration =
+            QueryRegistration { id: id.clone(), progress: progress.clone(), cancel: cancel.clone(), registry: self.clone() };
+        self.metrics.record_start(owner.kind());
+        self.entries().push(QueryEntry { id, owner, progress, cancel, started_ms: now().0, end: None });
+        registration
+    }
+
+    /// Returns the ad-hoc queries in `state`, newest first. An empty `state` matches all of them.
+    pub fn list_queries(&self, state: &str) -> Vec<v1::QuestionSummary> {
+        let matches_state = |entry: &&QueryEntry| state.is_empty() || entry.state() == state;
+        let mut queries: Vec<_> = self.entries().iter().filter(matches_state).filter_map(wire::summarize_query).collect();
+        queries.sort_by_key(|query| std::cmp::Reverse(query.started_ms));
+        queries
+    }
+
+    /// Returns the ad-hoc query with the given id or unique id prefix.
+    pub fn find_query(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
+        let (prefix, entries) = (text.to_ascii_uppercase(), self.entries());
+        let mut found = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(wire::summarize_query);
+        let message = match (found.next(), found.next()) {
+            (Some(query), None) => return Ok(query),
+            (Some(_), Some(_)) => format!("id prefix {text} matches several queries; use a longer prefix"),
+            (None, _) => format!("query {text:.64} not found; run `sheaf jobs list --queries` to list recent queries"),
+        };
+        Err(Status::not_found(message))
+    }
+
+    /// Cancels an ad-hoc query and returns its summary from before the cancellation.
+    pub fn cancel(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
+        let query = self.find_query(text)?;
+        self.end(&query.question, QueryEndState::Cancelled);
+        Ok(query)
+    }
+
+    /// Returns the stages of a job's most recent query.
+    pub fn stages(&self, job: &JobId) -> Vec<v1::QueryStage> {
+        let entries = self.entries();
+        let latest = entries.iter().rfind(|entry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job));
+        latest.map(|entry| wire::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
+    }
+
+    /// Returns the number of running query tasks, by worker id.
+    pub fn count_running_tasks(&self) -> BTreeMap<u64, u32> {
+        let (mut tasks, entries) = (BTreeMap::new(), self.entries());
+        let stages = entries.iter().filter(|entry| entry.end.is_none()).flat_map(|entry| entry.progress.snapshot().stages);
+        for worker in
+            stages.flat_map(|stage| stage.running).filter_map(|member| sheaf_query::QueryWorker::parse_worker_id(&member))
+        {
+            *tasks.entry(worker).or_default() += 1;
+        }
+        tasks
+    }
+
+    /// Refreshes the gauge of pending work.
+    pub fn refresh_gauges(&self) {
+        let waiting = |entry: &QueryEntry| {
+            let progress = entry.progress.snapshot();
+            // Jobs that are waiting for a worker are already counted from the scheduler state machine.
+            progress.open_tasks() + u64::from(progress.waits_for_worker && matches!(entry.owner, QueryOwner::AdHoc(_)))
+        };
+        self.metrics.observe_queries(self.entries().iter().filter(|entry| entry.end.is_none()).map(waiting).sum());
+    }
+
+    /// Marks a query as finished. Does nothing if it has already finished.
+    fn end(&self, id: &str, outcome: QueryEndState) {
+        let mut entries = self.entries();
+        let Some(at) = entries.iter().position(|entry| entry.id == id && entry.end.is_none()) else { return };
+        let entry = entries.remove(at);
+        let (kind, ended_ms) = (entry.owner.kind(), now().0);
+        self.metrics.record_end(kind, outcome.name(), ended_ms.saturating_sub(entry.started_ms), &entry.progress.snapshot());
+        if outcome == QueryEndState::Cancelled {
+            entry.cancel.cancel();
+        }
+        entries.push(QueryEntry { end: Some((ended_ms, outcome)), ..entry });
+        // Evict the oldest finished query of this kind if there are too many.
+        let mut ended = (0..entries.len()).filter(|at| entries[*at].end.is_some() && entries[*at].owner.kind() == kind);
+        if let Some(oldest) = ended.nth_back(MAX_FINISHED_QUERIES) {
+            entries.remove(oldest);
+        }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Vec<QueryEntry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl QueryRegistration {
+    /// Records the final state of the query.
+    pub fn end(self, outcome: QueryEndState) {
+        self.registry.end(&self.id, outcome);
+    }
+}
+
+impl Drop for QueryRegistration {
+    fn drop(&mut self) {
+        self.registry.end(&self.id, QueryEndState::Cancelled);
+    }
+}
+
+impl QueryEntry {
+    fn state(&self) -> &'static str {
+        self.end.as_ref().map_or("running", |(_, outcome)| outcome.name())
+    }
+}
+
+impl QueryOwner {
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::AdHoc(_) => "question",
+            Self::Job(_) => "prepare",
+        }
+    }
+}
+
+impl QueryEndState {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Succeeded(_) => "succeeded",
+            Self::Failed(_) => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use crate::metrics::CoordinatorMetrics;
+
+    fn register_ad_hoc_query(board: &QueryRegistry) -> QueryRegistration {
+        board.register(QueryOwner::AdHoc(AdHocQueryInfo::default()))
+    }
+
+    #[test]
+    fn query_keeps_its_first_end_state() {
+        let metrics = CoordinatorMetrics::new();
+        let board = QueryRegistry::new(metrics.queries());
+        let (one, other, of_job) =
+            (register_ad_hoc_query(&board), register_ad_hoc_query(&board), board.register(QueryOwner::Job("a".into())));
+        assert!(board.cancel("Q").unwrap_err().message().contains("several"));
+        assert!(board.cancel(&of_job.id).is_err());
+        assert_eq!(board.cancel(&one.id[..9].to_lowercase()).unwrap().state, "running");
+        assert!(one.cancel.is_cancelled() && !other.cancel.is_cancelled());
+        one.end(QueryEndState::Succeeded(1));
+        drop(other);
+        assert_eq!(board.list_queries("cancelled").len(), 2);
+        let text = metrics.text().unwrap();
+        assert!(text.contains("sheaf_queries_ended_total{outcome=\"cancelled\"} 2\n"), "{text}");
+        assert!(text.contains("sheaf_queries_running{kind=\"question\"} 0\n"), "{text}");
+    }
+
+    #[test]
+    fn oldest_finished_queries_are_evicted() {
+        let board = QueryRegistry::new(CoordinatorMetrics::new().queries());
+        let long = register_ad_hoc_query(&board);
+        (0..2 * MAX_FINISHED_QUERIES).for_each(|_| register_ad_hoc_query(&board).end(QueryEndState::Succeeded(0)));
+        assert_eq!(board.list_queries("").len(), MAX_FINISHED_QUERIES + 1);
+        long.end(QueryEndState::Failed("no".into()));
+        assert_eq!((board.list_queries("").len(), board.list_queries("failed").len()), (MAX_FINISHED_QUERIES, 1));
+    }
+}

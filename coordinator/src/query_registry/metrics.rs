@@ -1,0 +1,117 @@
+//! Prometheus metrics for SQL queries, and the gauge of pending work that autoscalers use.
+
+use std::time::Duration;
+
+use sheaf_cluster::SchedulerStateMachine;
+use sheaf_query::QueryProgressSnapshot;
+use sheaf_runtime::metrics::{
+    CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, RatioHistogram, SecondsCounter,
+};
+
+use crate::metrics::OUTCOMES;
+
+/// Values of the `kind` label: ad-hoc queries and the `prepare` queries of jobs.
+const KINDS: &[&str] = &["question", "prepare"];
+
+/// Skew is recorded only if the longest task takes at least this long. Differences between shorter tasks are noise.
+const MIN_SKEW_TASK_MS: u64 = 100;
+
+/// The query metrics. It is cheap to clone.
+#[derive(Clone)]
+pub struct SqlQueryMetrics {
+    running: FixedLabelFamily<GaugeMetric>,
+    ended: FixedLabelFamily<CounterMetric>,
+    rows: FixedLabelFamily<CounterMetric>,
+    seconds: DurationHistogram,
+    task_seconds: SecondsCounter,
+    skew: RatioHistogram,
+    waiting: GaugeMetric,
+    /// The part of `waiting` that comes from the scheduler state machine. It is not exported separately.
+    waiting_for_jobs: GaugeMetric,
+}
+
+impl SqlQueryMetrics {
+    /// Registers the metrics.
+    pub fn new(e: &mut MetricsRegistry) -> Self {
+        Self {
+            running: e.gauge_family("queries_running", "Number of running SQL queries", "kind", KINDS),
+            ended: e.counter_family("queries_ended", "Number of finished SQL queries", "outcome", OUTCOMES),
+            rows: e.counter_family("query_rows", "Rows produced by the stages of finished queries", "kind", KINDS),
+            seconds: e.duration_histogram("query_seconds", "Query duration from start to end"),
+            task_seconds: e.seconds_counter("query_task_seconds", "Total duration of the completed tasks of finished queries"),
+            skew: e.ratio_histogram("query_stage_skew", "Ratio of the longest to the median task duration in a query stage"),
+            waiting: e.gauge(
+                "work_waiting",
+                "Pending shards and query tasks, plus jobs and queries that are waiting for a first worker",
+            ),
+            waiting_for_jobs: GaugeMetric::default(),
+        }
+    }
+
+    /// Records the pending work of the scheduler state machine: unfinished shards, plus all jobs if no worker is
+    /// available.
+    pub fn observe_engine(&self, engine: &SchedulerStateMachine) {
+        let begun = engine.stages().into_iter().filter(|stage| stage.step.is_some());
+        let shards: i64 = begun.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
+        let no_active_workers = engine.workers().iter().all(|worker| worker.draining);
+        let jobs = if no_active_workers { engine.running().len() + engine.queue().len() } else { 0 };
+        self.waiting_for_jobs.set(shards + jobs as i64);
+    }
+
+    /// Adds the pending work of queries and publishes the sum.
+    pub(super) fn observe_queries(&self, waiting: u64) {
+        self.waiting.set(self.waiting_for_jobs.get() + waiting as i64);
+    }
+
+    pub(super) fn record_start(&self, kind: &str) {
+        self.running.with_label(kind).inc();
+    }
+
+    pub(super) fn record_end(&self, kind: &str, outcome: &str, took_ms: u64, progress: &QueryProgressSnapshot) {
+        self.running.with_label(kind).dec();
+        self.ended.with_label(outcome).inc();
+        self.seconds.observe(Duration::from_millis(took_ms));
+        for stage in &progress.stages {
+            self.rows.with_label(kind).inc_by(stage.rows);
+            self.task_seconds.add(Duration::from_millis(stage.busy_ms));
+            if let Some(ms) = stage.task_ms.filter(|ms| stage.tasks > 1 && ms.max >= MIN_SKEW_TASK_MS) {
+                self.skew.observe(ms.max as f64 / ms.median.max(1) as f64);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sheaf_cluster::id::{Millis, StageId, Step, Term, WorkerId};
+    use sheaf_cluster::stage::StagePlan;
+    use sheaf_cluster::{SchedulerEvent, SchedulingOptions};
+
+    use super::*;
+
+    #[test]
+    fn pending_work_counts_jobs_shards_and_query_tasks() {
+        let (counts, mut engine) = (
+            SqlQueryMetrics::new(&mut MetricsRegistry::new("test")),
+            SchedulerStateMachine::new(SchedulingOptions::default(), Term(1)),
+        );
+        let mut after = |event| {
+            engine.handle(event, Millis(1));
+            counts.observe_engine(&engine);
+            counts.observe_queries(100);
+            counts.waiting.get()
+        };
+        let stage = StageId { job: "a".into(), number: 0 };
+        let job = SchedulerEvent::JobQueued {
+            job: "a".into(),
+            namespace: "x".into(),
+            priority: 0,
+            deadline: None,
+            submitted: Millis(0),
+        };
+        assert_eq!(after(job), 101);
+        assert_eq!(after(SchedulerEvent::StageOpened { stage: stage.clone(), plan: StagePlan::tasks(8) }), 101);
+        assert_eq!(after(SchedulerEvent::StepReady { stage, step: Step(0) }), 109);
+        assert_eq!(after(SchedulerEvent::WorkerJoined { worker: WorkerId(1), threads: 1 }), 108);
+    }
+}

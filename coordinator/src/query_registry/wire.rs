@@ -1,0 +1,97 @@
+//! Conversions between query registry entries and protobuf messages.
+
+use sheaf_proto::v1;
+use sheaf_query::{QueryProgressSnapshot, QueryStageProgress, TaskMetricSummary};
+use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin};
+use tonic::Request;
+
+use super::{QueryEndState, QueryEntry, QueryOwner};
+
+/// The maximum number of characters shown of a SQL statement or an error.
+const MAX_TEXT_CHARS: usize = 4_000;
+/// The maximum number of characters shown of a user name.
+const MAX_USER_NAME_CHARS: usize = 64;
+
+/// The client and the SQL statement of an ad-hoc query.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AdHocQueryInfo {
+    /// The name of the authenticated peer.
+    asker: String,
+    /// The user name that the client reported.
+    user: String,
+    address: String,
+    sql: String,
+}
+
+impl AdHocQueryInfo {
+    /// Extracts the details from an authenticated request.
+    pub fn from_request(request: &Request<v1::RunQueryRequest>) -> Self {
+        Self {
+            asker: request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default(),
+            user: sanitize_for_display(&request.get_ref().user, MAX_USER_NAME_CHARS).replace('\n', " "),
+            address: request.extensions().get::<ConnectionOrigin>().map(|origin| origin.address.clone()).unwrap_or_default(),
+            sql: sanitize_for_display(&request.get_ref().sql, MAX_TEXT_CHARS),
+        }
+    }
+}
+
+/// Returns the summary of an ad-hoc query, or `None` for the query of a job.
+pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary> {
+    let QueryOwner::AdHoc(info) = &entry.owner else { return None };
+    let (AdHocQueryInfo { asker, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
+    let (rows, error) = match &entry.end {
+        Some((_, QueryEndState::Succeeded(rows))) => (Some(*rows), String::new()),
+        Some((_, QueryEndState::Failed(error))) => (None, sanitize_for_display(error, MAX_TEXT_CHARS)),
+        Some((_, QueryEndState::Cancelled)) | None => (None, String::new()),
+    };
+    Some(v1::QuestionSummary {
+        question: entry.id.clone(),
+        asker,
+        user,
+        address,
+        sql,
+        state: entry.state().to_owned(),
+        waiting: if progress.waits_for_worker && entry.end.is_none() { "waiting for a worker" } else { "" }.to_owned(),
+        started_ms: entry.started_ms,
+        ended_ms: entry.end.as_ref().map_or(0, |(at, _)| *at),
+        rows,
+        error,
+        stages: summarize_stages(progress),
+    })
+}
+
+pub(super) fn summarize_stages(progress: QueryProgressSnapshot) -> Vec<v1::QueryStage> {
+    let spread = |TaskMetricSummary { min, median, max }| v1::Spread { min, median, max };
+    let stage = |view: QueryStageProgress| v1::QueryStage {
+        stage: view.stage,
+        does: view.description,
+        state: view.state.name().to_owned(),
+        tasks: view.tasks,
+        tasks_done: view.tasks_done,
+        tasks_running: view.running.len() as u32,
+        rows: view.rows,
+        task_rows: view.task_rows.map(spread),
+        task_ms: view.task_ms.map(spread),
+    };
+    progress.stages.into_iter().map(stage).collect()
+}
+
+/// Truncates user-supplied text and replaces control characters, so that it is safe to print on another user's
+/// terminal.
+fn sanitize_for_display(text: &str, max_chars: usize) -> String {
+    let mut chars = text.trim().chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c });
+    let mut shown: String = chars.by_ref().take(max_chars).collect();
+    shown.extend(chars.next().map(|_| '…'));
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_truncated_and_control_characters_are_removed() {
+        assert_eq!(sanitize_for_display(" a\u{1b}[2J\nb ", 9), "a [2J\nb");
+        assert_eq!(sanitize_for_display("ééé", 2), "éé…");
+    }
+}

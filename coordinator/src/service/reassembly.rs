@@ -1,0 +1,151 @@
+//! Reassembly of partials that are too large for one gRPC message and arrive in several pieces.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use sheaf_proto::v1::{BlockValue, PushBlocksRequest, Spent};
+use tonic::Status;
+
+use crate::merge_pool::QueueTicket;
+
+/// The maximum size of a partial, in bytes.
+const MAX_PARTIAL_BYTES: u64 = 4 << 30;
+
+/// The incomplete partials, by worker. It is cheap to clone.
+#[derive(Clone, Default)]
+pub struct PartialAssembler(Arc<Mutex<HashMap<u64, Vec<IncompletePartial>>>>);
+
+/// A partial of which some pieces are still missing.
+struct IncompletePartial {
+    /// The request without its values, which identifies the partial.
+    identity: PushBlocksRequest,
+    spent: Option<Spent>,
+    value: BytesMut,
+    /// The number of bytes still missing.
+    remaining: u64,
+    /// Its share of the merge queue.
+    ticket: Option<QueueTicket>,
+    last_piece: Instant,
+}
+
+/// Returns a request with one value, without that value: it identifies the partial of which the value is a piece.
+fn identify_partial(request: &PushBlocksRequest) -> Option<PushBlocksRequest> {
+    let [only] = &request.blocks[..] else { return None };
+    let blocks = vec![BlockValue { value: Default::default(), more: 0, ..only.clone() }];
+    Some(PushBlocksRequest { blocks, spent: None, ..request.clone() })
+}
+
+impl PartialAssembler {
+    /// Returns whether the request has a further piece of a partial that has begun to arrive.
+    pub(crate) fn is_continued_by(&self, request: &PushBlocksRequest) -> bool {
+        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(partials) = held.get(&request.worker).filter(|partials| !partials.is_empty()) else { return false };
+        identify_partial(request).is_some_and(|identity| partials.iter().any(|held| held.identity == identity))
+    }
+
+    /// Frees the queue shares of partials whose senders have stopped, usually because the step went on without them.
+    pub(crate) fn release_stalled(&self, after: Duration) {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        held.values_mut().flatten().filter(|held| held.last_piece.elapsed() >= after).for_each(|held| held.ticket = None);
+    }
+
+    /// Adds a piece. Returns the request with complete values, or `None` if more pieces are expected.
+    ///
+    /// The values hold `ticket` until they are dropped.
+    ///
+    /// # Errors
+    /// Fails if the partial exceeds the maximum size.
+    pub(crate) fn add_piece(
+        &self,
+        mut request: PushBlocksRequest,
+        ticket: Option<QueueTicket>,
+    ) -> Result<Option<PushBlocksRequest>, Status> {
+        let Some(identity) = identify_partial(&request) else { return Ok(Some(attach_ticket(request, ticket))) };
+        let (length, more) = (request.blocks[0].value.len() as u64, request.blocks[0].more);
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let partials = held.entry(request.worker).or_default();
+        // The sender has abandoned its partials of earlier steps.
+        partials.retain(|held| held.identity.stage != identity.stage || held.identity.step >= identity.step);
+        let begun = partials.iter().position(|held| held.identity == identity).map(|at| partials.swap_remove(at));
+        // If this piece does not continue where the last one ended, the sender has restarted from the beginning.
+        let begun = begun.filter(|held| held.remaining == length.saturating_add(more));
+        drop(held);
+        if more == 0 && begun.is_none() {
+            return Ok(Some(attach_ticket(request, ticket)));
+        }
+        let last_piece = Instant::now();
+        let mut partial = begun.unwrap_or_else(|| IncompletePartial {
+            identity,
+            spent: request.spent,
+            value: BytesMut::new(),
+            remaining: 0,
+            ticket,
+            last_piece,
+        });
+        let Some(piece) = request.blocks.first_mut() else { return Ok(None) };
+        if more.saturating_add(partial.value.len() as u64 + length) > MAX_PARTIAL_BYTES {
+            return Err(Status::resource_exhausted(format!("a partial result exceeds the limit of {MAX_PARTIAL_BYTES} bytes")));
+        }
+        if partial.value.is_empty() {
+            partial.value.reserve(piece.value.len() + more as usize);
+        }
+        partial.value.extend_from_slice(&piece.value);
+        (partial.remaining, partial.last_piece) = (more, last_piece);
+        if more > 0 {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(request.worker).or_default().push(partial);
+            return Ok(None);
+        }
+        piece.value = partial.value.freeze();
+        request.spent = request.spent.or(partial.spent);
+        Ok(Some(attach_ticket(request, partial.ticket)))
+    }
+
+    /// Discards the incomplete partials of a worker.
+    pub(crate) fn discard_worker(&self, worker: u64) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&worker);
+    }
+}
+
+fn attach_ticket(mut request: PushBlocksRequest, ticket: Option<QueueTicket>) -> PushBlocksRequest {
+    if let Some(ticket) = ticket {
+        request.blocks.iter_mut().for_each(|block| block.value = ticket.attach(std::mem::take(&mut block.value)));
+    }
+    request
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use sheaf_proto::v1::Block;
+
+    fn request(worker: u64, index: u32, value: &'static [u8], more: u64) -> PushBlocksRequest {
+        let (block, value) = (Some(Block { level: 0, index }), Bytes::from_static(value));
+        let block = BlockValue { block, present: true, value, more, ..BlockValue::default() };
+        PushBlocksRequest { worker, blocks: vec![block], ..PushBlocksRequest::default() }
+    }
+
+    #[test]
+    fn pieces_of_several_partials_do_not_mix() {
+        let pieces = PartialAssembler::default();
+        let join = |request| pieces.add_piece(request, None);
+        let spent = Some(Spent { rows: 7, ..Spent::default() });
+        assert_eq!(join(PushBlocksRequest { spent, ..request(1, 0, b"ab", 3) }).unwrap(), None);
+        assert_eq!(join(request(1, 1, b"AB", 1)).unwrap(), None);
+        assert_eq!(join(request(2, 0, b"xy", 0)).unwrap(), Some(request(2, 0, b"xy", 0)));
+        assert_eq!(join(request(1, 0, b"cd", 1)).unwrap(), None);
+        assert_eq!(join(request(1, 1, b"C", 0)).unwrap(), Some(request(1, 1, b"ABC", 0)));
+        let whole = join(request(1, 0, b"e", 0)).unwrap();
+        assert_eq!(whole, Some(PushBlocksRequest { spent, ..request(1, 0, b"abcde", 0) }));
+        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None);
+        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None, "sent again from the start");
+        assert_eq!(join(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
+        assert_eq!(join(request(1, 2, b"a", 1)).unwrap(), None);
+        pieces.discard_worker(1);
+        assert_eq!(join(request(1, 2, b"b", 0)).unwrap(), Some(request(1, 2, b"b", 0)));
+        assert!(join(request(1, 3, b"a", u64::MAX / 2)).is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! Stage aggregator: the coordinator's side of a distributed algorithm, on one thread per stage.
+//!
+//! The thread merges the accepted partials and updates the algorithm's state when a step is complete. This keeps
+//! computation out of the event loop.
+
+mod fallback;
+mod merging;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use sheaf_cluster::id::{StageId, Step};
+use sheaf_learn::algorithm::{AlgorithmProgress, ProgressMetric};
+use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask};
+use sheaf_learn::program::{DistributedProgram, ProgramState, broadcast_variables_from};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::stage_spec::StageSpecification;
+use tracing::warn;
+
+use self::fallback::ExchangeFallback;
+use self::merging::{MergedValue, StepMerger};
+use crate::context::CoordinatorContext;
+use crate::driver::checkpoint::CheckpointSchedule;
+use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
+
+/// The output of a stage.
+#[derive(Debug, Clone)]
+pub enum StageOutput {
+    /// The result of a distributed algorithm, as JSON.
+    Value(serde_json::Value),
+    /// The merged outputs of one-off tasks.
+    Outputs(Vec<u8>),
+}
+
+/// The point from which a stage starts.
+#[derive(Debug, Clone, Default)]
+pub struct ResumePoint {
+    /// The number of the next step.
+    pub step: u64,
+    /// The serialized state from a checkpoint, or `None` to start from the beginning.
+    pub state: Option<Vec<u8>>,
+    /// The reports of the earlier steps.
+    pub reports: Vec<Vec<ProgressMetric>>,
+}
+
+/// A handle to a stage's aggregator thread. The thread ends when the last handle is dropped.
+#[derive(Debug, Clone)]
+pub struct StageAggregator {
+    commands: mpsc::Sender<AggregatorCommand>,
+}
+
+/// A command to a stage's aggregator thread. An [`ExchangeOffer`] describes the cluster for the next step.
+pub(crate) enum AggregatorCommand {
+    /// The event loop knows the stage, so the first step may be announced.
+    Begin(ExchangeOffer),
+    /// The accepted partial of some shards.
+    Merge(Range<u32>, Option<Bytes>),
+    /// The accepted result of a partition.
+    Gather(u32, Bytes),
+    /// Every partial or result of the step has arrived.
+    Complete(ExchangeOffer),
+    /// The reduce-scatter step was aborted.
+    Repeat(ExchangeOffer),
+}
+
+impl StageAggregator {
+    /// Starts the thread, which waits for [`AggregatorCommand::Begin`]. It serializes its state whenever `schedule`
+    /// makes a checkpoint due.
+    pub fn start(
+        stage: StageId,
+        work: &StageSpecification,
+        shards: u32,
+        resume: ResumePoint,
+        schedule: Option<Arc<CheckpointSchedule>>,
+        context: &CoordinatorContext,
+    ) -> Result<Self, ExecutionError> {
+        let (commands, inbox) = mpsc::channel();
+        let program: Option<Arc<dyn DistributedProgram>> = match work {
+            StageSpecification::Steps { program, .. } => Some(program.build()?.into()),
+            _ => None,
+        };
+        let mut thread = AggregatorThread {
+            stage,
+            merger: StepMerger::new(program.clone(), shards, context.merge_pool.clone()),
+            program,
+            state: None,
+            announced_variables: 0,
+            step: resume.step,
+            repeats: 0,
+            results: None,
+            fallback: ExchangeFallback::default(),
+            schedule,
+            events: context.events.clone(),
+        };
+        let run = move || {
+            let work = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
+            let result =
+                std::panic::catch_unwind(work).unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
+            if let Err(fault) = result {
+                thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), fault });
+            }
+        };
+        std::thread::Builder::new()
+            .name("stage".into())
+            .spawn(run)
+            .map_err(|e| ExecutionError::internal(format!("start a stage: {e}")))?;
+        Ok(Self { commands })
+    }
+
+    pub(crate) fn send(&self, command: AggregatorCommand) {
+        // If the thread has ended, it has already reported its result to the event loop.
+        let _ = self.commands.send(command);
+    }
+}
+
+struct AggregatorThread {
+    stage: StageId,
+    program: Option<Arc<dyn DistributedProgram>>,
+    /// The algorithm's state. It is `None` in a stage of one-off tasks.
+    state: Option<ProgramState>,
+    /// The number of broadcast variables announced so far.
+    announced_variables: usize,
+    /// The number of completed steps.
+    step: u64,
+    /// The number of aborted steps. Workers know each attempt by a step number of its own.
+    repeats: u64,
+    merger: StepMerger,
+    /// The results by partition, during a reduce-scatter step.
+    results: Option<Vec<Option<Bytes>>>,
+    fallback: ExchangeFallback,
+    schedule: Option<Arc<CheckpointSchedule>>,
+    events: LoopHandle,
+}
+
+impl AggregatorThread {
+    fn run(&mut self, resume: Option<Vec<u8>>, inbox: &mpsc::Receiver<AggregatorCommand>) -> Result<(), ExecutionError> {
+        self.state = match (resume, &self.program) {
+            (Some(state), Some(program)) => Some(program.load(&state)?),
+            (None, Some(program)) => Some(program.start()?),
+            (_, None) => None,
+        };
+        while let Ok(command) = inbox.recv() {
+            match command {
+                AggregatorCommand::Begin(offer) => self.announce(offer, None)?,
+                AggregatorCommand::Merge(shards, value) => self.merger.insert(shards, value)?,
+                AggregatorCommand::Gather(partition, result) => {
+                    let slot = self.results.as_mut().and_then(|results| results.get_mut(partition as usize));
+                    *slot.ok_or_else(|| ExecutionError::internal(format!("the step has no partition {partition}")))? =
+                        Some(result);
+                }
+                AggregatorCommand::Complete(offer) => {
+                    if self.update(offer)? {
+                        return Ok(());
+                    }
+                }
+                AggregatorCommand::Repeat(offer) => {
+                    self.repeats += 1;
+                    if let Some(steps) = self.fallback.record_failure() {
+                        warn!(job = %self.stage.job, steps, "reduce-scatter failed twice; the coordinator merges the next steps");
+                    }
+                    self.announce(offer, None)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the next step to the event loop: its input, any new broadcast variables, and the state if a checkpoint is
+    /// due.
+    ///
+    /// `report` is present if a step has just been completed.
+    fn announce(&mut self, offer: ExchangeOffer, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
+        let (mut message, mut chapters, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
+        if let (Some(program), Some(program_state)) = (self.program.as_deref(), &mut self.state) {
+            if let Some(exchanger) = program.as_reduce_scatter() {
+                plan = exchanger.plan_step(program_state, self.fallback.restrict(offer))?;
+            }
+            message = program.step_input(program_state)?;
+            chapters = broadcast_variables_from(program, program_state, self.announced_variables)?;
+            if report.is_some() && self.schedule.as_ref().is_some_and(|due| due.claim_if_due()) {
+                state = Some(program.save(program_state)?);
+            }
+        }
+        self.announced_variables += chapters.len();
+        self.results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
+        let add_key =
+            |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request), needs_partials: task.needs_partials };
+        let add_keys = |plan: ExchangePlan| ExchangePlan {
+            routing: Bytes::from(plan.routing),
+            tasks: plan.tasks.into_iter().map(|task| task.map(add_key)).collect(),
+        };
+        let can_relay = offer.workers > 0;
+        let broadcast = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
+        self.events.send(LoopInput::StepReady(Box::new(ReadyStep {
+            stage: self.stage.clone(),
+            step: Step(self.step + self.repeats),
+            completed: self.step,
+            message: broadcast(message),
+            chapters: chapters.into_iter().map(broadcast).collect(),
+            exchange: plan.map(add_keys),
+            state,
+            report,
+        })));
+        Ok(())
+    }
+
+    /// Updates the state with the merged result of a step. Returns `true` if the stage is finished.
+    fn update(&mut self, offer: ExchangeOffer) -> Result<bool, ExecutionError> {
+        let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
+            let outputs = match self.merger.take_total()? {
+                Some(MergedValue::Outputs(outputs)) => outputs,
+                _ => sheaf_records::stage_spec::encode_outputs(&[]),
+            };
+            let product = StageOutput::Outputs(outputs);
+            self.events.send(LoopInput::StageDone { stage: self.stage.clone(), product, report: Vec::new() });
+            return Ok(true);
+        };
+        let progress = match (self.results.take(), program.as_reduce_scatter()) {
+            (Some(results), Some(exchanger)) => {
+                exchanger.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
+            }
+            _ => self.merger.update(program.as_ref(), state)?,
+        };
+        let report = program.report(state)?;
+        self.step += 1;
+        self.fallback.record_success();
+        if progress == AlgorithmProgress::Continue {
+            self.announce(offer, Some(report))?;
+            return Ok(false);
+        }
+        let finished = self.state.take().ok_or_else(|| ExecutionError::internal("a stage finished twice"))?;
+        let value = program.finish(finished)?;
+        self.events.send(LoopInput::StageDone { stage: self.stage.clone(), product: StageOutput::Value(value), report });
+        Ok(true)
+    }
+}

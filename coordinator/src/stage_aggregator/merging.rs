@@ -1,0 +1,92 @@
+//! Merges the accepted partials of a step. Large ones are decoded and merged on the coordinator's thread pool.
+
+use std::ops::Range;
+use std::sync::{Arc, mpsc};
+
+use bytes::Bytes;
+use sheaf_learn::algorithm::{AlgorithmProgress, MergeStrategy};
+use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramState};
+use sheaf_learn::shared_merger::SharedMerger;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::stage_spec::merge_outputs;
+
+use crate::merge_pool::{MergePool, SMALL_PARTIAL_BYTES};
+
+/// A decoded partial of a distributed algorithm, or the outputs of one-off tasks.
+pub(super) enum MergedValue {
+    Partial(ErasedPartial),
+    Outputs(Vec<u8>),
+}
+
+/// Accumulates the merged total of the current step.
+pub(super) struct StepMerger {
+    shared: Arc<SharedState>,
+    pool: MergePool,
+    /// The outcome of each merge that was given to the pool.
+    running: Vec<mpsc::Receiver<Result<(), ExecutionError>>>,
+}
+
+struct SharedState {
+    /// Absent in a stage of tasks.
+    program: Option<Arc<dyn DistributedProgram>>,
+    merger: SharedMerger<MergedValue>,
+}
+
+impl StepMerger {
+    pub fn new(program: Option<Arc<dyn DistributedProgram>>, shards: u32, pool: MergePool) -> Self {
+        let merger = SharedMerger::new(shards, program.as_ref().map_or(MergeStrategy::Tree, |program| program.merge_strategy()));
+        Self { shared: Arc::new(SharedState { program, merger }), pool, running: Vec::new() }
+    }
+
+    /// Merges a partial, now or in the background.
+    pub fn insert(&mut self, shards: Range<u32>, value: Option<Bytes>) -> Result<(), ExecutionError> {
+        if value.as_ref().is_none_or(|bytes| bytes.len() <= SMALL_PARTIAL_BYTES) {
+            return self.shared.insert(shards, value);
+        }
+        let (shared, (send, done)) = (Arc::clone(&self.shared), mpsc::channel());
+        self.running.push(done);
+        self.pool.spawn(move || {
+            // After a panic the sender is dropped unused, which `take_total` reports. The receiver is gone if the stage has ended.
+            if let Ok(result) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| shared.insert(shards, value))) {
+                let _ = send.send(result);
+            }
+        });
+        Ok(())
+    }
+
+    /// Updates the state with the total. After large integer sums this runs on the pool, where trees search splits in parallel.
+    pub fn update(
+        &mut self,
+        program: &dyn DistributedProgram,
+        state: &mut ProgramState,
+    ) -> Result<AlgorithmProgress, ExecutionError> {
+        let is_large = !self.running.is_empty() && program.merge_strategy() == MergeStrategy::Sum;
+        let total = if let Some(MergedValue::Partial(total)) = self.take_total()? { Some(total) } else { None };
+        let update = || program.update(state, total);
+        Ok(if is_large { self.pool.install(update) } else { update() }?)
+    }
+
+    /// Waits for the background merges and returns the total.
+    pub fn take_total(&mut self) -> Result<Option<MergedValue>, ExecutionError> {
+        for done in self.running.drain(..) {
+            done.recv().map_err(|_| ExecutionError::internal("merging partials panicked"))??;
+        }
+        Ok(self.shared.merger.take_total()?)
+    }
+}
+
+impl SharedState {
+    fn insert(&self, shards: Range<u32>, value: Option<Bytes>) -> Result<(), ExecutionError> {
+        let program = self.program.as_deref();
+        let decode = |bytes: Bytes| match program {
+            Some(program) => program.decode_partial(&bytes).map(MergedValue::Partial).map_err(ExecutionError::from),
+            None => Ok(MergedValue::Outputs(bytes.into())),
+        };
+        let merge = |left, right| match (program, left, right) {
+            (Some(program), MergedValue::Partial(a), MergedValue::Partial(b)) => Ok(MergedValue::Partial(program.merge(a, b)?)),
+            (None, MergedValue::Outputs(a), MergedValue::Outputs(b)) => merge_outputs(&a, &b).map(MergedValue::Outputs),
+            _ => Err(ExecutionError::internal("cannot merge a partial with task outputs in the same stage")),
+        };
+        self.merger.insert(shards, value.map(decode).transpose()?, merge)
+    }
+}

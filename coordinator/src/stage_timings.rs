@@ -1,0 +1,318 @@
+//! Stage timings, per worker and per step.
+//!
+//! Workers report their own read, compute and merge times. The coordinator times each step with a [`StepClock`] and
+//! derives from both the idle time of each worker, its own overhead, and which worker was the straggler.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use sheaf_proto::v1;
+
+/// The timings and counters of one stage, or the sum over several stages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageTimings {
+    /// Wall-clock time from the start to the end of the stage, in nanoseconds.
+    pub wall_ns: u64,
+    /// The number of rows processed in the first step.
+    pub rows: u64,
+    /// The timings of each worker, by worker id.
+    pub workers: BTreeMap<u64, WorkerStageTimings>,
+    /// The sum over all steps.
+    pub steps: StepTotals,
+    /// By worker id, the total time that other workers waited for it in steps where it was the slowest, in nanoseconds.
+    pub waited_for: BTreeMap<u64, u64>,
+}
+
+/// The timings and counters of one worker in a stage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerStageTimings {
+    /// Time spent reading and encoding, in nanoseconds.
+    pub read_ns: u64,
+    /// Time spent computing partials, in nanoseconds.
+    pub compute_ns: u64,
+    /// Time spent merging partials, in nanoseconds.
+    pub merge_ns: u64,
+    /// Idle time within the steps that the worker took part in, in nanoseconds.
+    pub wait_ns: u64,
+    /// The number of rows processed, summed over all steps.
+    pub rows: u64,
+    /// Bytes of input read.
+    pub bytes_read: u64,
+    /// The number of blocks accepted from the worker.
+    pub blocks: u64,
+    /// The number of shards in the accepted blocks, summed over all steps.
+    pub shards: u64,
+    /// The number of steps that the worker took part in until their end.
+    pub steps: u64,
+    /// The size of the accepted blocks and partition results, in bytes.
+    #[serde(default)]
+    pub bytes_sent: u64,
+}
+
+impl WorkerStageTimings {
+    /// Returns the time spent reading, computing and merging.
+    pub fn busy_ns(&self) -> u64 {
+        self.read_ns + self.compute_ns + self.merge_ns
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.read_ns += other.read_ns;
+        self.compute_ns += other.compute_ns;
+        self.merge_ns += other.merge_ns;
+        self.wait_ns += other.wait_ns;
+        self.rows += other.rows;
+        self.bytes_read += other.bytes_read;
+        self.blocks += other.blocks;
+        self.shards += other.shards;
+        self.steps += other.steps;
+        self.bytes_sent += other.bytes_sent;
+    }
+}
+
+/// A breakdown of the duration of one or more steps. All times are in nanoseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepTotals {
+    /// The number of steps.
+    pub count: u64,
+    /// Wall-clock time from when a step's input is ready until the next step's input is ready.
+    pub wall_ns: u64,
+    /// Time to send the step to all workers, plus the longest time that a worker took to fetch a step input too large
+    /// to send inline.
+    pub broadcast_ns: u64,
+    /// The time that the busiest worker spent reading, computing and merging.
+    pub compute_ns: u64,
+    /// Time to merge the remaining partials and update the state after the last block arrived.
+    pub update_ns: u64,
+    /// The remainder: network transfer, queueing and waiting for a CPU.
+    pub overhead_ns: u64,
+}
+
+impl StepTotals {
+    fn add(&mut self, other: &Self) {
+        self.count += other.count;
+        self.wall_ns += other.wall_ns;
+        self.broadcast_ns += other.broadcast_ns;
+        self.compute_ns += other.compute_ns;
+        self.update_ns += other.update_ns;
+        self.overhead_ns += other.overhead_ns;
+    }
+}
+
+impl StageTimings {
+    /// Adds the timings of another stage.
+    pub fn add(&mut self, other: &Self) {
+        self.wall_ns += other.wall_ns;
+        self.rows += other.rows;
+        self.steps.add(&other.steps);
+        for (worker, part) in &other.workers {
+            self.workers.entry(*worker).or_default().add(part);
+        }
+        for (worker, ns) in &other.waited_for {
+            *self.waited_for.entry(*worker).or_default() += ns;
+        }
+    }
+
+    /// Records the times reported by a worker.
+    ///
+    /// Rows count toward the stage's total only in the first step, where each row is seen exactly once.
+    pub fn record_worker_times(&mut self, worker: u64, spent: &v1::Spent, is_first_step: bool) {
+        let part = self.workers.entry(worker).or_default();
+        part.read_ns += spent.read_ns;
+        part.compute_ns += spent.compute_ns;
+        part.merge_ns += spent.merge_ns;
+        part.rows += spent.rows;
+        part.bytes_read += spent.bytes_read;
+        self.rows += if is_first_step { spent.rows } else { 0 };
+    }
+
+    /// Records a block that was accepted from a worker.
+    pub fn record_block(&mut self, worker: u64, shards: u64, bytes: u64) {
+        let part = self.workers.entry(worker).or_default();
+        part.blocks += 1;
+        part.shards += shards;
+        part.bytes_sent += bytes;
+    }
+
+    /// Counts the result of a partition that was accepted from a worker.
+    pub fn count_result(&mut self, worker: u64, bytes: u64) {
+        self.workers.entry(worker).or_default().bytes_sent += bytes;
+    }
+
+    /// Returns the number of workers that had at least one block accepted.
+    pub fn count_contributors(&self) -> usize {
+        self.workers.values().filter(|part| part.blocks > 0).count()
+    }
+}
+
+/// Measures the duration of one step.
+#[derive(Debug, Clone)]
+pub struct StepClock {
+    began: Instant,
+    /// When the initial shard assignments had all been sent.
+    sent: Option<Instant>,
+    /// When the partial of the last shard arrived.
+    complete: Option<Instant>,
+    /// When each worker received its first shard assignment.
+    assigned_at: BTreeMap<u64, Instant>,
+    /// The busy time of each worker in this step, in nanoseconds.
+    busy: BTreeMap<u64, u64>,
+    /// The longest time that a worker took to fetch the step input, in nanoseconds.
+    fetch_ns: u64,
+    lost: BTreeSet<u64>,
+}
+
+impl StepClock {
+    /// Starts the clock when the step input is ready.
+    pub fn begin(now: Instant) -> Self {
+        let (ordered, busy, lost) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self { began: now, sent: None, complete: None, assigned_at: ordered, busy, fetch_ns: 0, lost }
+    }
+
+    /// Records that a worker was assigned shards in this step.
+    pub fn record_assignment(&mut self, worker: u64, now: Instant) {
+        self.assigned_at.entry(worker).or_insert(now);
+    }
+
+    /// Records that the initial shard assignments have been sent.
+    pub fn record_broadcast_end(&mut self, now: Instant) {
+        self.sent.get_or_insert(now);
+    }
+
+    /// Records the times that a worker reported for this step.
+    pub fn record_worker_times(&mut self, worker: u64, spent: &v1::Spent) {
+        *self.busy.entry(worker).or_default() += spent.read_ns + spent.compute_ns + spent.merge_ns;
+        self.fetch_ns = self.fetch_ns.max(spent.fetch_ns);
+    }
+
+    /// Records the loss of a worker, so that it is not counted as idle.
+    pub fn record_worker_loss(&mut self, worker: u64) {
+        self.lost.insert(worker);
+    }
+
+    /// Records that the partials of all shards have arrived.
+    pub fn record_completion(&mut self, now: Instant) {
+        self.complete.get_or_insert(now);
+    }
+
+    /// Stops the clock after the state update and adds the step to the stage's timings. Returns `None` if the step
+    /// never completed.
+    pub fn end(self, now: Instant, timings: &mut StageTimings) -> Option<EndedStep> {
+        let complete = self.complete?;
+        let mut waited = BTreeMap::new();
+        let collect_ns = nanos_between(complete, self.began);
+        let busiest = self.busy.values().copied().max().unwrap_or(0);
+        let mut straggler_delay_ns = 0;
+        for (worker, ordered) in self.assigned_at.iter().filter(|(worker, _)| !self.lost.contains(worker)) {
+            let busy = self.busy.get(worker).copied().unwrap_or(0);
+            let part = timings.workers.entry(*worker).or_default();
+            let wait_ns = nanos_between(complete, *ordered).saturating_sub(busy);
+            waited.insert(*worker, wait_ns);
+            part.wait_ns += wait_ns;
+            part.steps += 1;
+            // Cap the wait at the time since this worker's assignment: a worker that joined late was not waiting before
+            // then.
+            straggler_delay_ns += busiest.saturating_sub(busy).min(nanos_between(complete, *ordered));
+        }
+        let slowest = self.busy.iter().max_by_key(|(worker, busy)| (**busy, std::cmp::Reverse(**worker)));
+        if let (Some((worker, _)), true) = (slowest, straggler_delay_ns > 0) {
+            *timings.waited_for.entry(*worker).or_default() += straggler_delay_ns;
+        }
+        let broadcast_ns = self.sent.map_or(0, |sent| nanos_between(sent, self.began)) + self.fetch_ns;
+        let compute_ns = busiest.min(collect_ns);
+        let totals = StepTotals {
+            count: 1,
+            wall_ns: nanos_between(now, self.began),
+            broadcast_ns,
+            compute_ns,
+            update_ns: nanos_between(now, complete),
+            overhead_ns: collect_ns.saturating_sub(compute_ns).saturating_sub(broadcast_ns),
+        };
+        timings.steps.add(&totals);
+        Some(EndedStep { totals, waited })
+    }
+}
+
+/// The timings of a completed step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EndedStep {
+    /// The breakdown of the step's duration.
+    pub totals: StepTotals,
+    /// The idle time of each worker, in nanoseconds.
+    pub waited: BTreeMap<u64, u64>,
+}
+
+impl StepTotals {
+    /// Returns the wall-clock time of the step.
+    pub fn wall(&self) -> Duration {
+        Duration::from_nanos(self.wall_ns)
+    }
+
+    /// Returns the wall-clock time minus the busy time of the busiest worker.
+    pub fn non_compute_time(&self) -> Duration {
+        Duration::from_nanos(self.wall_ns.saturating_sub(self.compute_ns))
+    }
+}
+
+fn nanos_between(later: Instant, earlier: Instant) -> u64 {
+    later.saturating_duration_since(earlier).as_nanos() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spent(compute_ns: u64) -> v1::Spent {
+        v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3 }
+    }
+
+    fn at(start: Instant, ns: u64) -> Instant {
+        start + Duration::from_nanos(ns)
+    }
+
+    #[test]
+    fn step_time_is_broken_down_and_straggler_is_identified() {
+        let start = Instant::now();
+        let mut account = StageTimings::default();
+        let mut clock = StepClock::begin(start);
+        for worker in [1, 2, 3] {
+            clock.record_assignment(worker, at(start, 2));
+        }
+        clock.record_broadcast_end(at(start, 4));
+        for (worker, compute) in [(1, 85), (2, 485)] {
+            clock.record_worker_times(worker, &spent(compute));
+            account.record_worker_times(worker, &spent(compute), true);
+            account.record_block(worker, 4, 100);
+        }
+        clock.record_worker_loss(3);
+        clock.record_completion(at(start, 602));
+        let step = clock.end(at(start, 652), &mut account);
+        let expected =
+            StepTotals { count: 1, wall_ns: 652, broadcast_ns: 7, compute_ns: 500, update_ns: 50, overhead_ns: 602 - 500 - 7 };
+        assert_eq!(step, Some(EndedStep { totals: expected, waited: BTreeMap::from([(1, 500), (2, 100)]) }));
+        assert_eq!(account.workers[&1].wait_ns, 600 - 100);
+        assert_eq!(account.workers[&2].wait_ns, 600 - 500);
+        assert!(!account.workers.contains_key(&3));
+        assert_eq!(account.waited_for, BTreeMap::from([(2, 400)]));
+        assert_eq!((account.rows, account.count_contributors()), (200, 2));
+        assert_eq!(step.map(|s| s.totals.non_compute_time()), Some(Duration::from_nanos(152)));
+    }
+
+    #[test]
+    fn a_step_that_never_completed_is_not_counted() {
+        let start = Instant::now();
+        let mut account = StageTimings::default();
+        assert_eq!(StepClock::begin(start).end(at(start, 9), &mut account), None);
+        assert_eq!(account, StageTimings::default());
+    }
+
+    #[test]
+    fn stage_timings_can_be_summed() {
+        let mut one = StageTimings { wall_ns: 5, ..StageTimings::default() };
+        one.record_worker_times(1, &spent(1), true);
+        one.waited_for.insert(1, 4);
+        let mut sum = one.clone();
+        sum.add(&one);
+        assert_eq!((sum.wall_ns, sum.rows, sum.workers[&1].busy_ns(), sum.waited_for[&1]), (10, 200, 32, 8));
+    }
+}

@@ -1,0 +1,200 @@
+//! Validation of a job that uses an existing model. The model is resolved once, and the job is checked against it and
+//! the data.
+
+use sheaf_dataflow::pipeline::ColumnUse;
+use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_formats::types::ColumnSpec;
+use sheaf_job::{Job, JobError};
+use sheaf_learn::model::PredictionTask;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::job_request::{ExistingModelJob, predict_request_for_section};
+use sheaf_records::registry::{ModelRecord, RegistryError};
+use sheaf_score::watcher::DriftMonitor;
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+
+use super::{ValidatedJobPlan, ValidationSources, check_errors, describe_plan, metric_errors, sections, threshold_path};
+use crate::driver::evaluation_view;
+
+/// Plans a job with the model that `reference` names, or with `pinned` if the model was already resolved.
+pub async fn plan_with(
+    sources: &ValidationSources<'_>,
+    job: &Job,
+    reference: &str,
+    pinned: Option<ExistingModelJob>,
+    now_ns: i64,
+) -> Result<ValidatedJobPlan, ExecutionError> {
+    let existing = match pinned {
+        Some(existing) => existing,
+        None => resolve(sources, job, reference).await?,
+    };
+    let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
+    let merged = &existing.job;
+    let mut errors = static_errors(job, &artifact);
+    errors.extend(check_evaluable(&existing, &artifact));
+    errors.extend(sections::check_output_directories(sources.stores, merged).await);
+    let planned = match plan(merged, sources.stores, now_ns).await {
+        Ok(planned) => planned,
+        Err(DataError::Job(error)) => {
+            errors.insert(0, attribute_to_model(job, reference, error));
+            return Err(ExecutionError::job(errors));
+        }
+        Err(other) => return Err(other.into()),
+    };
+    errors.extend(check_errors(sources.stores, merged, &planned, now_ns).await?);
+    errors.extend(check_input_columns(sources, &existing, &artifact, &planned, now_ns).err());
+    if !errors.is_empty() {
+        return Err(ExecutionError::job(errors));
+    }
+    match existing.monitors {
+        true => super::monitor::check_monitoring_job(sources, &existing, &artifact, &planned).await?,
+        false => super::evaluation::check(sources, merged, task_of(&artifact), &planned).await?,
+    }
+    let scored = plan_scoring(sources, &existing, artifact.clone(), now_ns).await?;
+    let mut plan = describe_plan(merged, &planned, describe_column_use(&artifact, &planned), scored);
+    if existing.evaluates() {
+        let at = plan
+            .phases
+            .iter()
+            .position(|phase| ["assess", "explain", "predict"].contains(&phase.as_str()))
+            .unwrap_or(plan.phases.len());
+        plan.phases.insert(at, "evaluate".to_owned());
+    }
+    plan.phases.extend(existing.monitors.then(|| "monitor".to_owned()));
+    Ok(ValidatedJobPlan { existing: Some(existing), planned: Some(planned), ..plan })
+}
+
+async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) -> Result<ExistingModelJob, ExecutionError> {
+    match sources.registry.resolve(reference).await {
+        Ok(record) => match check_prediction_details(job, &record) {
+            None => {
+                let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;
+                Ok(ExistingModelJob::new(job, reference, &record, &artifact.pipeline))
+            }
+            Some(error) => Err(error.into()),
+        },
+        Err(RegistryError::Store(fault)) => Err(fault),
+        Err(other) => Err(JobError::at("model", other.to_string()).into()),
+    }
+}
+
+/// Returns an error if the job requests prediction details that the model's learner does not provide.
+fn check_prediction_details(job: &Job, record: &ModelRecord) -> Option<JobError> {
+    job.predict.as_ref()?.details.unsupported_error(&record.job.train.as_ref()?.algorithm)
+}
+
+/// Redirects an error to the `model` key if it concerns a setting that was inherited from the model's record.
+fn attribute_to_model(job: &Job, reference: &str, error: JobError) -> JobError {
+    let is_in_job_file = match error.path.split('.').collect::<Vec<_>>().as_slice() {
+        ["prepare", ..] => job.prepare.is_some(),
+        ["tables", name, ..] => job.tables.iter().any(|t| t.name == *name),
+        ["columns", "key"] => !job.columns.key.is_empty(),
+        _ => true,
+    };
+    match is_in_job_file {
+        true => error,
+        false => {
+            JobError { message: format!("{} of {reference}: {}", error.path, error.message), path: "model".to_owned(), ..error }
+        }
+    }
+}
+
+/// Returns an error if the job evaluates a model that was trained without a target.
+fn check_evaluable(existing: &ExistingModelJob, artifact: &ModelArtifact) -> Option<JobError> {
+    let error = || JobError::at("model", "the model was trained without a target, so it cannot be evaluated");
+    let missing = existing.evaluates() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
+    missing.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
+}
+
+/// Returns the errors that can be found without data.
+fn static_errors(job: &Job, artifact: &ModelArtifact) -> Vec<JobError> {
+    let training_only = [
+        ("split", job.split.is_some()),
+        ("features", !job.features.is_empty()),
+        ("train", job.train.is_some()),
+        ("publish", job.publish.is_some()),
+        ("columns.positive", job.columns.positive.is_some()),
+        ("columns.offset", job.columns.offset.is_some()),
+        ("columns.target_transform", job.columns.target_transform.is_some()),
+    ];
+    let refused = |path: &str| {
+        JobError::at(
+            path,
+            format!("`{path}` cannot be combined with `model`: the existing model is used unchanged, and every row is `test`"),
+        )
+    };
+    let mut errors: Vec<JobError> = training_only.iter().filter(|(_, is_set)| *is_set).map(|(path, _)| refused(path)).collect();
+    errors.extend(metric_errors(job, task_of(artifact)));
+    if !job.evaluate.evaluates_split("test") {
+        let error = JobError::at("evaluate.segments", "there is nothing to evaluate: with `model` every row is `test`");
+        errors.push(error.hint("remove `segments`"));
+    }
+    for limit in job.evaluate.limits.iter().filter(|limit| limit.segment != "test") {
+        let message = format!("there is no {} split: with `model` every row is `test`", limit.segment);
+        errors.push(JobError::at(threshold_path(limit), message).hint(format!("use `test.{}`", limit.metric)));
+    }
+    errors
+}
+
+/// Returns the task of a model.
+fn task_of(artifact: &ModelArtifact) -> PredictionTask {
+    artifact.model.task()
+}
+
+/// Checks that the prepared rows have the columns needed to evaluate the model and to write its features.
+fn check_input_columns(
+    sources: &ValidationSources<'_>,
+    existing: &ExistingModelJob,
+    artifact: &ModelArtifact,
+    planned: &DatasetPlan,
+    now_ns: i64,
+) -> Result<(), JobError> {
+    if !existing.evaluates() && existing.job.write.features.is_none() {
+        return Ok(());
+    }
+    let session = create_session(sources.stores, now_ns);
+    let view = evaluation_view(&existing.job, artifact, existing.evaluates());
+    let compiled = view.compile(planned.schema.clone(), &session);
+    compiled.map(drop).map_err(|error| JobError::at("model", ExecutionError::from(error).message))
+}
+
+/// Plans the rows of the `predict` section, and checks that the model can read them.
+async fn plan_scoring(
+    sources: &ValidationSources<'_>,
+    existing: &ExistingModelJob,
+    artifact: ModelArtifact,
+    now_ns: i64,
+) -> Result<Option<DatasetPlan>, ExecutionError> {
+    let Some(section) = &existing.job.predict else { return Ok(None) };
+    let planned = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
+    let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
+    let session = create_session(sources.stores, now_ns);
+    let watcher = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
+    match sheaf_score::scored_output(artifact, &request, watcher.as_ref(), &planned.schema)
+        .compile(planned.schema.clone(), &session)
+        .map_err(ExecutionError::from)
+    {
+        Ok(_) => Ok(Some(planned)),
+        Err(fault) if fault.kind == ExecutionErrorKind::Data => Err(JobError::at("predict", fault.message).into()),
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Describes each prepared column and whether the model reads it.
+pub(super) fn describe_column_use(artifact: &ModelArtifact, planned: &DatasetPlan) -> Vec<ColumnUse> {
+    let target = artifact.pipeline.target.as_ref().map(|target| target.column.as_str());
+    let describe_column = |column: &ColumnSpec| {
+        let name = &column.name;
+        let read = artifact.pipeline.inputs.iter().any(|(input, _)| input == name);
+        let is_target = target == Some(name.as_str());
+        let (role, why) = match (read, is_target) {
+            (true, _) => ("feature", "the model reads it"),
+            (_, true) => ("target", "the model is evaluated against it"),
+            _ => ("", "the model does not read it"),
+        };
+        let data_type = column.kind.clone();
+        ColumnUse { name: name.clone(), data_type, role: role.into(), used: read || is_target, why: why.into() }
+    };
+    planned.dataset.columns.iter().map(describe_column).collect()
+}

@@ -1,0 +1,145 @@
+//! Warm start validation, for a job that continues training from an earlier model (`train.warm_start`).
+//!
+//! The model is resolved once. Its features, columns and classes are reused unchanged, and any setting that would
+//! change them is rejected before the job runs.
+
+use sheaf_dataflow::pipeline::PipelineFitter;
+use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_job::{Job, JobError, TrainSpec};
+use sheaf_learn::algorithm::LearnError;
+use sheaf_learn::algorithms::warm_start;
+use sheaf_learn::model::Model;
+use sheaf_records::artifact::ModelArtifact;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::ModelId;
+use sheaf_records::registry::{ModelRecord, RegistryError};
+use sheaf_sql::session::create_session;
+use sheaf_storage::error::DataError;
+
+use super::existing_model::describe_column_use;
+use super::{ValidatedJobPlan, ValidationSources, check_errors, check_features, describe_plan, sections, static_errors};
+
+/// The path of the warm-start model in the job file.
+const ERROR_PATH: &str = "train.warm_start";
+
+/// Plans a job that continues from the model that `reference` names, or from `pinned_model` if it was already resolved.
+pub async fn plan_with(
+    sources: &ValidationSources<'_>,
+    job: &Job,
+    reference: &str,
+    pinned_model: Option<ModelId>,
+    now_ns: i64,
+) -> Result<ValidatedJobPlan, ExecutionError> {
+    let mut errors = static_errors(job);
+    errors.extend(sections::check_output_directories(sources.stores, job).await);
+    let to_resolve = pinned_model.as_ref().map_or_else(|| reference.to_owned(), ModelId::pinned_reference);
+    let record = match sources.registry.resolve(&to_resolve).await {
+        Ok(record) => record,
+        Err(RegistryError::Store(fault)) => return Err(fault),
+        Err(other) => {
+            errors.push(JobError::at(ERROR_PATH, other.to_string()));
+            return Err(ExecutionError::job(errors));
+        }
+    };
+    let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;
+    errors.extend(job.train.iter().flat_map(|train| check_learner(train, &record, &artifact, reference)));
+    errors.extend(check_columns(job, &record, &artifact, reference));
+    let planned = match plan(job, sources.stores, now_ns).await {
+        Ok(planned) => planned,
+        Err(DataError::Job(error)) => {
+            errors.insert(0, error);
+            return Err(ExecutionError::job(errors));
+        }
+        Err(other) => return Err(other.into()),
+    };
+    errors.extend(check_errors(sources.stores, job, &planned, now_ns).await?);
+    match PipelineFitter::with_fitted_pipeline(job, &planned.schema, &artifact.pipeline) {
+        Ok(fitting) => errors.extend(check_features(job, &fitting)),
+        Err(more) => errors.extend(more),
+    }
+    if errors.is_empty() {
+        errors.extend(check_input_columns(sources, job, &artifact, &planned, now_ns).err());
+    }
+    if !errors.is_empty() {
+        return Err(ExecutionError::job(errors));
+    }
+    super::evaluation::check(sources, job, artifact.model.task(), &planned).await?;
+    let columns = describe_column_use(&artifact, &planned);
+    let scored = match &job.predict {
+        Some(section) => Some(sections::plan_scored(sources.stores, job, section, &planned, &columns, now_ns).await?),
+        None => None,
+    };
+    let plan = describe_plan(job, &planned, columns, scored);
+    Ok(ValidatedJobPlan { earlier: Some(ModelId::from_record(reference, &record)), planned: Some(planned), ..plan })
+}
+
+/// Returns an error unless the job's learner and parameters can continue the earlier model.
+fn check_learner(train: &TrainSpec, record: &ModelRecord, artifact: &ModelArtifact, reference: &str) -> Option<JobError> {
+    let before = record.job.train.as_ref();
+    let algorithm = before.map_or("no algorithm", |before| before.algorithm.as_str());
+    if algorithm != train.algorithm || !matches!(artifact.model.base_model(), Model::Trees(_)) {
+        let message = format!("{reference} was trained with `{algorithm}`, so `{}` cannot continue from it", train.algorithm);
+        return Some(JobError::at(ERROR_PATH, message).hint("use a model of the same algorithm, or remove `warm_start`"));
+    }
+    match warm_start::check_same_objective(&train.params, &before?.params) {
+        Ok(()) => None,
+        Err(LearnError::Param { message, .. }) => Some(JobError::at(ERROR_PATH, format!("{reference}: {message}"))),
+        Err(other) => Some(JobError::at(ERROR_PATH, format!("{reference}: {other}"))),
+    }
+}
+
+/// Returns an error for each column role or feature setting that differs from the earlier model.
+fn check_columns(job: &Job, record: &ModelRecord, artifact: &ModelArtifact, reference: &str) -> Vec<JobError> {
+    let (current, before) = (&job.columns, &record.job.columns);
+    let target = artifact.pipeline.target.as_ref().map(|target| &target.column);
+    let mut errors = Vec::new();
+    let mut reject = |path: &str, message: String| errors.push(JobError::at(path, message));
+    if current.target.is_some() && current.target.as_ref() != target {
+        let (current, target) = (current.target.as_deref().unwrap_or_default(), target.map_or("nothing", String::as_str));
+        reject(
+            "columns.target",
+            format!("the target is `{current}`, but that of {reference} is `{target}`; it must stay the same"),
+        );
+    }
+    if current.offset != artifact.pipeline.offset {
+        let name = |offset: &Option<String>| offset.as_ref().map_or_else(|| "none".to_owned(), |name| format!("`{name}`"));
+        let (current, offset) = (name(&current.offset), name(&artifact.pipeline.offset));
+        reject("columns.offset", format!("the offset is {current}, but that of {reference} is {offset}; it must stay the same"));
+    }
+    if current.target_transform != artifact.model.target_transform() {
+        let [current, earlier] =
+            [current.target_transform, artifact.model.target_transform()].map(|t| t.map_or("none", |t| t.name()));
+        let message = format!("the target transform is {current}, but that of {reference} is {earlier}; it must stay the same");
+        reject("columns.target_transform", message);
+    }
+    // Unchanged settings may be repeated, so that the model's original job file can be rerun with `warm_start`.
+    let changed = [
+        ("features", !job.features.is_empty() && job.features != record.job.features),
+        ("columns.positive", current.positive.is_some() && current.positive != before.positive),
+        ("columns.categorical", !current.categorical.is_empty() && current.categorical != before.categorical),
+        ("columns.ignore", !current.ignore.is_empty() && current.ignore != before.ignore),
+    ];
+    for (path, _) in changed.into_iter().filter(|(_, changed)| *changed) {
+        reject(
+            path,
+            format!(
+                "`{path}` differs from that of {reference}; remove it, because a warm start uses the earlier model's setting"
+            ),
+        );
+    }
+    errors
+}
+
+/// Checks that the prepared rows have the source columns of the model's features, target and weights.
+fn check_input_columns(
+    sources: &ValidationSources<'_>,
+    job: &Job,
+    artifact: &ModelArtifact,
+    planned: &DatasetPlan,
+    now_ns: i64,
+) -> Result<(), JobError> {
+    let session = create_session(sources.stores, now_ns);
+    let compiled = EncodingSpec::features(job, &artifact.pipeline).compile(planned.schema.clone(), &session);
+    compiled.map(drop).map_err(|error| JobError::at(ERROR_PATH, ExecutionError::from(error).message))
+}

@@ -1,0 +1,81 @@
+//! Read-only status accessors of the scheduler: workers, stages, leases, the job queue and wait reasons.
+
+use super::SchedulerStateMachine;
+use crate::id::{JobId, StageId, Term, WorkerId};
+use crate::job_queue::WaitReason;
+use crate::lease::LeaseStatus;
+use crate::membership::{WorkerState, WorkerStatus};
+use crate::stage::StageProgress;
+use crate::stage_run::StageRun;
+
+impl SchedulerStateMachine {
+    /// Returns the leader term that this scheduler belongs to.
+    pub fn term(&self) -> Term {
+        self.tokens.term()
+    }
+
+    /// Returns the status of every connected worker.
+    pub fn workers(&self) -> Vec<WorkerStatus> {
+        let status = |(worker, state): (WorkerId, &WorkerState)| WorkerStatus {
+            worker,
+            threads: state.threads,
+            seen: state.seen,
+            draining: state.draining,
+            outstanding_shards: self.outstanding_shards(worker),
+            pace: state.pace.share(),
+            reserved: self.workers.reserved().get(&worker).map(|reservation| reservation.stage.clone()),
+            preloading: self.is_preloading(worker),
+        };
+        self.workers.iter().map(status).collect()
+    }
+
+    /// Returns the progress of every open stage.
+    pub fn stages(&self) -> Vec<StageProgress> {
+        self.stages.values().map(StageRun::progress).collect()
+    }
+
+    /// Returns the progress of a stage, or `None` if it is not open.
+    pub fn progress(&self, stage: &StageId) -> Option<StageProgress> {
+        self.stages.get(stage).map(StageRun::progress)
+    }
+
+    /// Returns the leases of the stage's current step, each with its outstanding shards.
+    pub fn leases(&self, stage: &StageId) -> Vec<LeaseStatus> {
+        let step = self.stages.get(stage).and_then(|run| run.step.as_ref());
+        step.map(|step| step.leases(stage)).unwrap_or_default()
+    }
+
+    /// Returns the reason why a job is waiting, or `None` if it is making progress or unknown.
+    pub fn waiting(&self, job: &JobId) -> Option<WaitReason> {
+        self.jobs.wait_reason(job, self.options.max_running_jobs).or_else(|| {
+            let number = |number| StageId { job: job.clone(), number };
+            let mut stages = self.stages.range(number(0)..=number(u32::MAX));
+            stages.find_map(|(_, run)| self.stage_wait_reason(run))
+        })
+    }
+
+    fn stage_wait_reason(&self, run: &StageRun) -> Option<WaitReason> {
+        let (StageProgress { shards, covered, waiting, workers, preparing, step, .. }, pending_isolation) =
+            (run.progress(), run.pending_isolation_count());
+        step?;
+        let stage = run.name().to_owned();
+        if pending_isolation > 0 && self.workers.active_count() > 0 {
+            return Some(WaitReason::Isolation { stage, shards: pending_isolation });
+        }
+        if waiting > 0 && self.workers.reserved().is_empty() {
+            return Some(WaitReason::NoWorkers { stage, shards: waiting, draining: self.workers.draining().len() });
+        }
+        let nobody_is_ready = workers > 0 && preparing == workers && covered == 0 && shards > 0;
+        nobody_is_ready.then_some(WaitReason::Preparing { stage, workers })
+    }
+
+    /// Returns the queued jobs in the order in which they would start now.
+    pub fn queue(&self) -> Vec<JobId> {
+        self.jobs.queue()
+    }
+
+    /// Returns the jobs that occupy a slot, because they are running or being stopped.
+    pub fn running(&self) -> Vec<JobId> {
+        self.jobs.running()
+    }
+}

@@ -1,0 +1,379 @@
+//! Job queue with weighted fair sharing between namespaces.
+//!
+//! Jobs start in order of their namespace's running jobs per weight (fewest first), then priority, then submission
+//! time. A namespace never exceeds its own concurrency limit.
+//!
+//! ```text
+//! Queued ─ StartJob ─▶ Running ─ FailJob | CancelJob ─▶ Ending ─ JobEnded ─▶ (removed)
+//!   │                     └──────────────── JobEnded ─────────────────────▶
+//!   └─ FailJob | CancelJob ─▶ Ending
+//! ```
+//!
+//! A job occupies a slot from `StartJob` until `JobEnded`, including while it is being stopped.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use crate::id::{JobId, Millis};
+
+/// The reason why a job is not making progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WaitReason {
+    /// The job is queued until a slot is free.
+    Queued {
+        /// The jobs that would start before this one, in starting order.
+        ahead: Vec<JobId>,
+        /// The jobs that occupy the slots.
+        running: Vec<JobId>,
+    },
+    /// The job's namespace has reached its limit of running jobs.
+    NamespaceLimit {
+        /// The namespace.
+        namespace: String,
+        /// The namespace's maximum number of running jobs.
+        limit: usize,
+    },
+    /// No worker is available for some shards.
+    NoWorkers {
+        /// The display name of the stage.
+        stage: String,
+        /// Number of unassigned shards.
+        shards: u32,
+        /// Number of workers that are connected but draining.
+        draining: usize,
+    },
+    /// All workers are still opening the stage.
+    Preparing {
+        /// The display name of the stage.
+        stage: String,
+        /// Number of workers.
+        workers: usize,
+    },
+    /// Suspected poison shards are waiting for an idle worker on which to run in isolation.
+    Isolation {
+        /// The display name of the stage.
+        stage: String,
+        /// Number of shards that are waiting.
+        shards: usize,
+    },
+}
+
+/// Maximum number of jobs that a message lists by ID.
+const MAX_LISTED_JOBS: usize = 3;
+
+/// Formats a list of jobs as `a, b, c and 4 others`.
+struct JobList<'a>(&'a [JobId]);
+
+impl fmt::Display for JobList<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named: Vec<_> = self.0.iter().take(MAX_LISTED_JOBS).map(|job| job.0.as_str()).collect();
+        f.write_str(&named.join(", "))?;
+        match self.0.len().saturating_sub(MAX_LISTED_JOBS) {
+            0 => Ok(()),
+            1 => f.write_str(" and 1 other"),
+            others => write!(f, " and {others} others"),
+        }
+    }
+}
+
+/// Formats a count with its noun: `1 shard`, `2 shards`.
+fn pluralize(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WaitReason::Queued { ahead, running } => {
+                f.write_str("waits for its turn")?;
+                if !running.is_empty() {
+                    write!(f, ": all job slots are in use by {}", JobList(running))?;
+                }
+                if !ahead.is_empty() {
+                    write!(f, "; ahead of it in the queue: {}", JobList(ahead))?;
+                }
+                Ok(())
+            }
+            WaitReason::NamespaceLimit { namespace, limit } => {
+                write!(f, "waits for namespace {namespace}, which has reached its limit of running jobs ({limit})")
+            }
+            WaitReason::NoWorkers { stage, shards, draining } => {
+                write!(
+                    f,
+                    "waits for workers: no worker is available to compute {} of {stage}",
+                    pluralize(*shards as usize, "shard")
+                )?;
+                match *draining {
+                    0 => Ok(()),
+                    1 => f.write_str(", 1 worker is draining"),
+                    several => write!(f, ", {several} workers are draining"),
+                }
+            }
+            WaitReason::Preparing { stage, workers } => {
+                let verb = if *workers == 1 { "is preparing" } else { "are preparing" };
+                write!(f, "waits for workers to get ready: {} {verb} {stage}", pluralize(*workers, "worker"))
+            }
+            WaitReason::Isolation { stage, shards } => {
+                let how = if *shards == 1 { "is computed alone" } else { "are computed one at a time" };
+                write!(
+                    f,
+                    "waits for a free worker: {} of {stage} may have crashed other workers and {how}",
+                    pluralize(*shards, "shard")
+                )
+            }
+        }
+    }
+}
+
+/// The fair-share weights and concurrency limits of namespaces.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NamespaceShares {
+    pub weights: BTreeMap<String, u32>,
+    pub limits: BTreeMap<String, usize>,
+}
+
+/// The attributes that determine when a job is scheduled.
+#[derive(Debug, Clone)]
+pub(crate) struct JobSchedulingInfo {
+    pub namespace: String,
+    pub priority: i32,
+    pub deadline: Option<Millis>,
+    pub submitted: Millis,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum QueueState {
+    Queued,
+    Running,
+    Ending { started: bool },
+}
+
+#[derive(Debug, Clone)]
+struct QueueEntry {
+    ticket: JobSchedulingInfo,
+    state: QueueState,
+}
+
+impl QueueEntry {
+    fn has_slot(&self) -> bool {
+        matches!(self.state, QueueState::Running | QueueState::Ending { started: true })
+    }
+}
+
+/// The jobs that are queued, running or being stopped.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct JobQueue {
+    jobs: BTreeMap<JobId, QueueEntry>,
+    queued: BTreeSet<JobId>,
+    deadlines: BTreeSet<(Millis, JobId)>,
+    used_slots: usize,
+    used_slots_by_namespace: BTreeMap<String, usize>,
+    shares: NamespaceShares,
+}
+
+impl JobQueue {
+    pub fn new(shares: NamespaceShares) -> Self {
+        Self { shares, ..Self::default() }
+    }
+
+    /// Adds a job to the queue. Does nothing if the job is already known.
+    pub fn enqueue(&mut self, id: JobId, ticket: JobSchedulingInfo) {
+        if self.jobs.contains_key(&id) {
+            return;
+        }
+        if let Some(deadline) = ticket.deadline {
+            self.deadlines.insert((deadline, id.clone()));
+        }
+        self.queued.insert(id.clone());
+        self.jobs.insert(id, QueueEntry { ticket, state: QueueState::Queued });
+    }
+
+    /// Starts and returns the next eligible job, if fewer than `limit` slots are in use.
+    pub fn start_next(&mut self, limit: usize) -> Option<JobId> {
+        if self.used_slots >= limit {
+            return None;
+        }
+        let allowed = |id: &&JobId| self.jobs.get(id).is_some_and(|job| self.reached_limit(&job.ticket.namespace).is_none());
+        let id = self.queued.iter().filter(allowed).min_by_key(|id| self.sort_key(id))?.clone();
+        self.queued.remove(&id);
+        let job = self.jobs.get_mut(&id)?;
+        job.state = QueueState::Running;
+        self.used_slots += 1;
+        *self.used_slots_by_namespace.entry(job.ticket.namespace.clone()).or_default() += 1;
+        Some(id)
+    }
+
+    /// Returns the job's sort key. The job with the smallest key starts first.
+    fn sort_key<'a>(&'a self, id: &'a JobId) -> impl Ord + 'a {
+        self.jobs.get(id).map(|job| {
+            let ticket = &job.ticket;
+            let weight = self.shares.weights.get(&ticket.namespace).copied().unwrap_or(1).max(1);
+            // Running jobs per unit of weight, in fixed point.
+            let share = ((self.slots_used_by(&ticket.namespace) as u64) << 32) / u64::from(weight);
+            (share, Reverse(ticket.priority), ticket.submitted, id)
+        })
+    }
+
+    fn slots_used_by(&self, namespace: &str) -> usize {
+        self.used_slots_by_namespace.get(namespace).copied().unwrap_or(0)
+    }
+
+    /// Returns the namespace's limit of running jobs if it has been reached.
+    fn reached_limit(&self, namespace: &str) -> Option<usize> {
+        self.shares.limits.get(namespace).copied().filter(|limit| self.slots_used_by(namespace) >= *limit)
+    }
+
+    /// Returns whether the job is running and may open stages.
+    pub fn is_running(&self, id: &JobId) -> bool {
+        self.jobs.get(id).is_some_and(|job| job.state == QueueState::Running)
+    }
+
+    /// Marks the job as ending. Returns false if it is unknown or already ending.
+    pub fn stop(&mut self, id: &JobId) -> bool {
+        let Some(job) = self.jobs.get_mut(id) else { return false };
+        let started = match job.state {
+            QueueState::Queued => false,
+            QueueState::Running => true,
+            QueueState::Ending { .. } => return false,
+        };
+        job.state = QueueState::Ending { started };
+        self.queued.remove(id);
+        true
+    }
+
+    /// Removes the job and frees its slot.
+    pub fn remove(&mut self, id: &JobId) {
+        let Some(job) = self.jobs.remove(id) else { return };
+        self.queued.remove(id);
+        if let Some(deadline) = job.ticket.deadline {
+            self.deadlines.remove(&(deadline, id.clone()));
+        }
+        if job.has_slot() {
+            self.used_slots -= 1;
+            if let Some(share) = self.used_slots_by_namespace.get_mut(&job.ticket.namespace) {
+                *share -= 1;
+                if *share == 0 {
+                    self.used_slots_by_namespace.remove(&job.ticket.namespace);
+                }
+            }
+        }
+    }
+
+    /// Returns the jobs whose deadline is at or before `now`. Each job is returned only once.
+    pub fn expire(&mut self, now: Millis) -> Vec<JobId> {
+        let mut expired = Vec::new();
+        while self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
+            expired.extend(self.deadlines.pop_first().map(|(_, id)| id));
+        }
+        expired
+    }
+
+    /// Returns the reason why a queued job has not started, or `None` if it is not queued.
+    pub fn wait_reason(&self, id: &JobId, slots: usize) -> Option<WaitReason> {
+        self.queued.get(id)?;
+        let namespace = &self.jobs.get(id)?.ticket.namespace;
+        if let Some(limit) = self.reached_limit(namespace).filter(|_| self.used_slots < slots) {
+            return Some(WaitReason::NamespaceLimit { namespace: namespace.clone(), limit });
+        }
+        let mut ahead = self.queue();
+        ahead.truncate(ahead.iter().position(|other| other == id)?);
+        // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
+        ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.ticket.namespace).is_none()));
+        Some(WaitReason::Queued { ahead, running: self.running() })
+    }
+
+    /// Returns the queued jobs in the order in which they would start now.
+    pub fn queue(&self) -> Vec<JobId> {
+        let mut queue: Vec<_> = self.queued.iter().collect();
+        queue.sort_by_key(|id| self.sort_key(id));
+        queue.into_iter().cloned().collect()
+    }
+
+    /// Returns the jobs that occupy a slot.
+    pub fn running(&self) -> Vec<JobId> {
+        self.jobs.iter().filter(|(_, job)| job.has_slot()).map(|(id, _)| id.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ticket(namespace: &str, priority: i32, submitted: u64) -> JobSchedulingInfo {
+        JobSchedulingInfo { namespace: namespace.to_owned(), priority, deadline: None, submitted: Millis(submitted) }
+    }
+
+    fn jobs(list: &[(&str, &str, i32, u64)]) -> JobQueue {
+        let mut jobs = JobQueue::default();
+        for (id, namespace, priority, submitted) in list {
+            jobs.enqueue((*id).into(), ticket(namespace, *priority, *submitted));
+        }
+        jobs
+    }
+
+    fn starts(jobs: &mut JobQueue, limit: usize) -> Vec<String> {
+        std::iter::from_fn(|| jobs.start_next(limit)).map(|id| id.0).collect()
+    }
+
+    #[test]
+    fn jobs_start_by_fair_share_then_priority_then_age() {
+        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "y", 0, 3), ("d", "x", 5, 4)]);
+        // `d` has the highest priority. Then `c` starts because namespace `y` runs nothing, and `a` is older than `b`.
+        assert_eq!(starts(&mut queue, 9), ["d", "c", "a", "b"]);
+        // A high priority jumps the queue of its own namespace only.
+        let mut queue = jobs(&[("a", "x", 9, 1), ("b", "x", 9, 2), ("c", "y", 0, 3)]);
+        assert_eq!(starts(&mut queue, 2), ["a", "c"]);
+    }
+
+    #[test]
+    fn weights_share_the_slots_and_limits_cap_them() {
+        let list: Vec<(String, &str)> = (0..12).map(|i| (format!("{}{i:02}", ["x", "y"][i % 2]), ["x", "y"][i % 2])).collect();
+        let list: Vec<(&str, &str, i32, u64)> = list.iter().map(|(id, namespace)| (id.as_str(), *namespace, 0, 0)).collect();
+        let mut queue = jobs(&list);
+        queue.shares.weights.insert("y".to_owned(), 2);
+        let of_y = |ids: Vec<String>| ids.iter().filter(|id| id.starts_with('y')).count();
+        assert_eq!(of_y(starts(&mut queue, 6)), 4);
+        let mut queue = jobs(&list);
+        queue.shares.limits.insert("x".to_owned(), 1);
+        assert_eq!(starts(&mut queue, 3), ["x00", "y01", "y03"]);
+        assert_eq!(queue.wait_reason(&"x02".into(), 4), Some(WaitReason::NamespaceLimit { namespace: "x".to_owned(), limit: 1 }));
+        let text = queue.wait_reason(&"y05".into(), 3).map(|waiting| waiting.to_string());
+        assert_eq!(text.as_deref(), Some("waits for its turn: all job slots are in use by x00, y01, y03"));
+    }
+
+    #[test]
+    fn a_slot_is_freed_only_when_its_job_is_removed() {
+        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 0, 3)]);
+        assert_eq!(starts(&mut queue, 1), ["a"]);
+        assert!(queue.stop(&"a".into()) && !queue.stop(&"a".into()));
+        assert_eq!(queue.start_next(1), None);
+        assert!(queue.stop(&"b".into()));
+        queue.remove(&"b".into());
+        assert_eq!(queue.start_next(1), None);
+        queue.remove(&"a".into());
+        assert_eq!(starts(&mut queue, 1), ["c"]);
+    }
+
+    #[test]
+    fn an_expired_deadline_is_reported_once() {
+        let mut queue = JobQueue::default();
+        for (id, deadline) in [("a", 10), ("b", 20)] {
+            queue.enqueue(id.into(), JobSchedulingInfo { deadline: Some(Millis(deadline)), ..ticket("x", 0, 0) });
+        }
+        assert_eq!(queue.expire(Millis(9)), vec![]);
+        assert_eq!(queue.expire(Millis(10)), vec!["a".into()]);
+        queue.remove(&"b".into());
+        assert_eq!(queue.expire(Millis(99)), vec![]);
+    }
+
+    #[test]
+    fn a_queued_job_reports_its_wait_reason() {
+        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 9, 3)]);
+        assert_eq!(starts(&mut queue, 1), ["c"]);
+        let (ahead, running) = (vec!["a".into()], vec!["c".into()]);
+        assert_eq!(queue.wait_reason(&"b".into(), 1), Some(WaitReason::Queued { ahead, running }));
+        assert_eq!(queue.wait_reason(&"c".into(), 1), None);
+        assert_eq!(queue.queue(), vec!["a".into(), "b".into()]);
+    }
+}

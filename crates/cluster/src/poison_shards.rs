@@ -1,0 +1,153 @@
+//! Poison shard detection: finds a shard that crashes every worker that computes it.
+//!
+//! When a worker is lost, each of its outstanding shards becomes a suspect. A shard is confirmed as poison, which fails
+//! its job, only when a worker is lost while running it in isolation.
+//!
+//! ```text
+//! leased normally ─ worker lost ─▶ suspect (1) ─ lost again ─▶ suspect (2), runs in isolation
+//!        ▲                            │ accepted: cleared         │ accepted: cleared
+//!        └────────────────────────────┴───────────────────────────┘
+//!                                       third loss, in isolation ─▶ the job fails
+//! ```
+//!
+//! In isolation, the shard is the worker's only outstanding shard in any stage of any job, and the worker gets no other
+//! leases. A shard is therefore never blamed for a crash that another shard caused.
+//!
+//! Random worker losses must not confirm a shard either. To be hit three times within one step, a shard has to outlast
+//! the interval between two losses twice, which a short shard never does. For long shards, the evidence is that random
+//! losses also hit workers that did *not* have the shard. Each such loss in the last ten minutes raises the
+//! confirmation threshold by two. With `n` workers and random losses, one loss in `n` involves a given shard, so with
+//! two or more workers the threshold grows faster than the shard's count. In an otherwise stable cluster the threshold
+//! is exactly `max_attempts`, and it never exceeds ten times that.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::id::Millis;
+
+/// Time for which a worker loss raises the confirmation threshold of unrelated shards.
+const LOSS_RETENTION: Millis = Millis(600_000);
+
+/// Maximum number of recent losses that are retained.
+const MAX_RECENT_LOSSES: usize = 256;
+
+/// Amount by which each unrelated worker loss raises the confirmation threshold.
+const THRESHOLD_INCREMENT: u32 = 2;
+
+/// Upper bound on the confirmation threshold, as a multiple of `max_attempts`.
+const MAX_THRESHOLD_FACTOR: u32 = 10;
+
+/// Recent worker losses that may have been random, each with an ID and a time.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RecentLosses {
+    last_id: u64,
+    recent: VecDeque<(u64, Millis)>,
+}
+
+/// The worker losses that occurred while a shard was outstanding, since it was last accepted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ShardLossHistory {
+    /// The cause of each loss.
+    pub causes: Vec<Arc<str>>,
+    /// The IDs of the losses that are also recorded in [`RecentLosses`].
+    loss_ids: Vec<u64>,
+}
+
+impl ShardLossHistory {
+    pub fn count(&self) -> u32 {
+        self.causes.len() as u32
+    }
+
+    /// Records another loss. `loss` is its ID in [`RecentLosses`], if it is recorded there.
+    pub fn add(&mut self, cause: Arc<str>, loss: Option<u64>) {
+        self.causes.push(cause);
+        self.loss_ids.extend(loss);
+    }
+}
+
+impl RecentLosses {
+    /// Records the loss of a worker that was not running a suspect shard in isolation, and returns the loss's ID.
+    pub fn add(&mut self, now: Millis) -> u64 {
+        self.evict_expired(now);
+        self.last_id += 1;
+        self.recent.push_back((self.last_id, now));
+        if self.recent.len() > MAX_RECENT_LOSSES {
+            self.recent.pop_front();
+        }
+        self.last_id
+    }
+
+    pub fn evict_expired(&mut self, now: Millis) {
+        while self.recent.front().is_some_and(|(_, at)| now.since(*at) > LOSS_RETENTION) {
+            self.recent.pop_front();
+        }
+    }
+
+    /// Returns the number of losses that confirms the shard as poison, provided that it ran in isolation.
+    pub fn confirmation_threshold(&self, suspicion: &ShardLossHistory, max_attempts: u32) -> u32 {
+        let related = self.recent.iter().filter(|(number, _)| suspicion.loss_ids.contains(number)).count();
+        let unrelated = (self.recent.len() - related) as u32;
+        let base = max_attempts.max(1);
+        base.saturating_add(unrelated * THRESHOLD_INCREMENT).min(base.saturating_mul(MAX_THRESHOLD_FACTOR))
+    }
+
+    /// Returns whether the shard must run in isolation from now on.
+    ///
+    /// Isolation starts before the earliest loss that could confirm the shard, even if the threshold has been raised,
+    /// so that its crashes are not attributed to other shards.
+    pub fn requires_isolation(suspicion: &ShardLossHistory, max_attempts: u32) -> bool {
+        suspicion.count() >= max_attempts.saturating_sub(1).max(1)
+    }
+
+    /// Removes the losses caused by a confirmed poison shard, since they were not random.
+    pub fn remove_explained(&mut self, suspicion: &ShardLossHistory) {
+        self.recent.retain(|(number, _)| !suspicion.loss_ids.contains(number));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lose(losses: &mut RecentLosses, suspicion: &mut ShardLossHistory, at: u64) {
+        let number = losses.add(Millis(at));
+        suspicion.add("killed".into(), Some(number));
+    }
+
+    #[test]
+    fn three_losses_confirm_a_shard_in_a_stable_cluster() {
+        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
+        lose(&mut losses, &mut suspicion, 0);
+        assert!(!RecentLosses::requires_isolation(&suspicion, 3));
+        lose(&mut losses, &mut suspicion, 1);
+        assert!(RecentLosses::requires_isolation(&suspicion, 3));
+        suspicion.add("killed".into(), None);
+        assert_eq!((suspicion.count(), losses.confirmation_threshold(&suspicion, 3)), (3, 3));
+        losses.remove_explained(&suspicion);
+        assert_eq!(losses.confirmation_threshold(&ShardLossHistory::default(), 3), 3);
+    }
+
+    #[test]
+    fn unrelated_losses_raise_the_threshold_for_ten_minutes() {
+        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
+        for at in 0..4 {
+            losses.add(Millis(at));
+        }
+        lose(&mut losses, &mut suspicion, 5);
+        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 11);
+        losses.evict_expired(Millis(600_003));
+        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 5);
+        for at in 0..1_000 {
+            losses.add(Millis(600_004 + at));
+        }
+        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 30);
+    }
+
+    #[test]
+    fn isolation_starts_after_the_first_loss_with_one_attempt() {
+        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
+        assert!(!RecentLosses::requires_isolation(&suspicion, 1));
+        lose(&mut losses, &mut suspicion, 0);
+        assert!(RecentLosses::requires_isolation(&suspicion, 1) && RecentLosses::requires_isolation(&suspicion, 0));
+    }
+}

@@ -1,0 +1,172 @@
+//! The state of a reduce-scatter step: which workers hold partials, and which owners have not answered yet.
+//! [`crate::exchange`] describes the protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::{SchedulingContext, StageRun};
+use crate::command::SchedulerCommand;
+use crate::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, PartialHolders};
+use crate::id::{FencingToken, Step, WorkerId};
+use crate::note::SchedulingNoteKind;
+use crate::placement::ShardLayout;
+
+/// A reduce-scatter step that is neither complete nor aborted.
+#[derive(Debug, Clone)]
+pub(super) struct ExchangeRun {
+    step: Step,
+    partitions: Vec<u32>,
+    holders: ShardLayout,
+    /// The reason why the step cannot be completed.
+    failure: Option<String>,
+    /// Once owners are assigned: their token, and the owner of each partition without a result.
+    pending: Option<(FencingToken, BTreeMap<u32, WorkerId>)>,
+    /// Present until every shard is covered, if the owners were assigned at the start of the step.
+    early: Option<EarlyAssignment>,
+}
+
+/// The leases that owners rely on when they are assigned at the start of a step.
+#[derive(Debug, Clone)]
+struct EarlyAssignment {
+    token: FencingToken,
+    leases: ShardLayout,
+    /// The leaseholders that have computed their partials.
+    answered: BTreeSet<WorkerId>,
+    /// Whether an owner has failed or a leaseholder has left.
+    has_failed: bool,
+}
+
+impl StageRun {
+    /// Handles an event of a reduce-scatter step. Late and repeated events change nothing.
+    pub fn handle_exchange(&mut self, step: Step, event: ExchangeEvent, cx: &mut SchedulingContext) {
+        let pending = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| {
+            let (token, owners) = exchange.pending.as_mut()?;
+            Some((*token, owners, &mut exchange.failure, &mut exchange.early))
+        });
+        match (event, pending) {
+            (ExchangeEvent::StepReady { partitions }, _) => {
+                let was_under_way = self.has_step_in_progress();
+                self.begin(step, cx);
+                if !was_under_way && self.has_step_in_progress() {
+                    self.exchange = Some(self.begin_exchange(step, partitions, cx));
+                }
+            }
+            (ExchangeEvent::Reduced { worker, token, partition }, Some((expected, owners, ..)))
+                if token == expected && owners.get(&partition) == Some(&worker) =>
+            {
+                owners.remove(&partition);
+                self.command_exchange(step, ExchangeCommand::AcceptResult { partition }, cx);
+            }
+            (ExchangeEvent::Failed { token, .. }, Some((expected, _, _, Some(early)))) if token == expected => {
+                early.has_failed = true;
+            }
+            (ExchangeEvent::Failed { worker, token, message }, Some((expected, _, failure, None))) if token == expected => {
+                failure.get_or_insert(format!("worker {worker} could not reduce its partition: {message}"));
+            }
+            _ => {}
+        }
+    }
+
+    /// Creates the state of a step that has just begun, and assigns its owners at once if nothing has changed since the last one.
+    fn begin_exchange(&mut self, step: Step, partitions: Vec<u32>, cx: &mut SchedulingContext) -> ExchangeRun {
+        let mut exchange =
+            ExchangeRun { step, partitions, holders: ShardLayout::new(), failure: None, pending: None, early: None };
+        let is_all_leased = self.step.as_ref().is_some_and(|run| run.unassigned_shards() == 0);
+        if self.was_reduced && is_all_leased && self.layout.keys().eq(&self.last_holders) {
+            let (token, leases) = (self.token, self.layout.clone());
+            exchange.pending = Some(self.assign_owners(step, &exchange.partitions, &leases, cx));
+            exchange.early = Some(EarlyAssignment { token, leases, answered: BTreeSet::new(), has_failed: false });
+        }
+        exchange
+    }
+
+    /// Records that a worker has sent a partial, accepted or not. It then holds all partials of that lease.
+    pub fn record_answer(&mut self, worker: WorkerId, step: Step, token: FencingToken) {
+        let early = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| exchange.early.as_mut());
+        if let Some(early) = early.filter(|early| early.token == token) {
+            early.answered.insert(worker);
+        }
+    }
+
+    /// Records an accepted partial. Returns false if this is not a reduce-scatter step.
+    pub fn record_holder(&mut self, worker: WorkerId, range: Range<u32>) -> bool {
+        self.exchange.as_mut().map(|exchange| exchange.holders.entry(worker).or_default().push(range)).is_some()
+    }
+
+    /// Returns whether the current step still needs partials that this worker holds.
+    pub fn needs_holder(&self, worker: WorkerId) -> bool {
+        self.exchange.as_ref().is_some_and(|exchange| exchange.failure.is_none() && exchange.holders.contains_key(&worker))
+    }
+
+    /// Records that a worker has left the stage, with any partials that it held.
+    pub(super) fn lose_holder(&mut self, worker: WorkerId) {
+        if let Some(early) = self.exchange.as_mut().and_then(|exchange| exchange.early.as_mut()) {
+            early.has_failed |= early.leases.contains_key(&worker);
+        }
+        if let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.holders.contains_key(&worker)) {
+            let is_owner = exchange.pending.as_ref().is_some_and(|(_, owners)| owners.values().any(|owner| *owner == worker));
+            let when = if is_owner { "before it reduced its partition" } else { "with partial results" };
+            exchange.failure.get_or_insert(format!("worker {worker} left {when}"));
+        }
+    }
+
+    /// Once all shards are covered, assigns owners, completes the step or aborts it. Returns whether the step has
+    /// ended.
+    pub fn advance_exchange(&mut self, cx: &mut SchedulingContext) -> bool {
+        // Even a failed step first covers all shards. The survivors have to read the lost worker's shards anyway, and a shard
+        // that kills workers is identified only within one step.
+        let is_covered = self.step.as_ref().is_some_and(|step| step.is_complete());
+        let Some(mut exchange) = self.exchange.take_if(|_| is_covered) else { return false };
+        let unassigned = match (exchange.early.take(), &exchange.pending) {
+            (Some(early), _) if !early.has_failed && early.leases.keys().eq(&early.answered) => {
+                exchange.holders = early.leases;
+                None
+            }
+            (Some(_), Some((_, owners))) => Some(owners.keys().copied().collect()),
+            (None, Some(_)) => None,
+            (_, None) => Some(exchange.partitions.clone()),
+        };
+        if let Some(partitions) = unassigned.filter(|_| exchange.failure.is_none()) {
+            exchange.pending = Some(self.assign_owners(exchange.step, &partitions, &exchange.holders, cx));
+        }
+        let (step, is_reduced) = (exchange.step, exchange.pending.as_ref().is_some_and(|(_, owners)| owners.is_empty()));
+        if is_reduced {
+            cx.out.push(SchedulerCommand::CompleteStep { stage: self.stage.clone(), step });
+        } else if let Some(failure) = exchange.failure {
+            // Owners lose their caches whenever the set of holders changes, which is routine after a join or a drain.
+            let has_moved = !self.last_holders.is_empty() && !exchange.holders.keys().eq(&self.last_holders);
+            let kind = if has_moved { SchedulingNoteKind::Moved } else { SchedulingNoteKind::Retried };
+            self.emit_note(kind, None, Vec::new(), format!("step {step} is computed again, because {failure}"), cx);
+            self.command_exchange(step, ExchangeCommand::Abort, cx);
+        } else {
+            self.exchange = Some(exchange);
+            return false;
+        }
+        (self.last_holders, self.was_reduced) = (exchange.holders.into_keys().collect(), is_reduced);
+        true
+    }
+
+    /// Gives every partition to a holder. The same holders get the same partitions, so that their caches serve the next step.
+    /// A straggler whose shards were computed by others holds nothing, and so owns nothing.
+    fn assign_owners(
+        &mut self,
+        step: Step,
+        partitions: &[u32],
+        holders: &ShardLayout,
+        cx: &mut SchedulingContext,
+    ) -> (FencingToken, BTreeMap<u32, WorkerId>) {
+        let holders: PartialHolders = holders.iter().map(|(worker, ranges)| (*worker, ranges.clone())).collect();
+        let (token, mut owners) = (self.issue_token(cx), BTreeMap::new());
+        for &partition in partitions {
+            // The stage's number spreads the first partitions of concurrent stages over different workers.
+            let (worker, _) = holders[(partition as usize + self.stage.number as usize) % holders.len()];
+            owners.insert(partition, worker);
+            self.command_exchange(step, ExchangeCommand::Reduce { worker, token, partition, holders: holders.clone() }, cx);
+        }
+        (token, owners)
+    }
+
+    fn command_exchange(&self, step: Step, body: ExchangeCommand, cx: &mut SchedulingContext) {
+        cx.out.push(SchedulerCommand::Exchange(ExchangeMessage { stage: self.stage.clone(), step, body }));
+    }
+}

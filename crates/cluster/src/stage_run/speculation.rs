@@ -1,0 +1,339 @@
+//! Speculative execution and straggler detection.
+//!
+//! A straggler's outstanding shards are also leased to workers that are idle in the current step. The timings of
+//! completed steps feed the estimate of each worker's throughput.
+
+use std::ops::Range;
+
+use super::reassignment::{distribute_by_weight, group_by_worker};
+use super::{SchedulingContext, StageRun};
+use crate::command::SchedulerCommand;
+use crate::id::{Millis, WorkerId};
+use crate::lease::{StepRun, WorkerStepStats};
+use crate::membership::WorkerMembership;
+use crate::note::{DisplayShards, SchedulingNoteKind};
+use crate::placement::WorkerWeights;
+use crate::stage::push_merged;
+use crate::throughput::{FULL_PACE, PaceVerdict, fixed_point_ratio};
+
+/// Factor by which the straggler threshold is relaxed when few workers have finished, or when a worker has to read
+/// uncached units and the others do not.
+const GRACE_FACTOR: u64 = 2;
+
+impl StageRun {
+    /// Leases the outstanding shards of stragglers to idle workers as well, if `SchedulingOptions::speculate` is set.
+    ///
+    /// A worker is a straggler if its last assignment is older than [`Self::straggler_threshold`]. The threshold is
+    /// doubled for a worker that has to read uncached units, unless all workers do.
+    pub fn speculate_on_stragglers(&mut self, cx: &mut SchedulingContext) {
+        let Some(step) = self.step.as_ref().filter(|step| !step.is_complete()) else { return };
+        let stats: Vec<WorkerStepStats> = step.worker_stats().collect();
+        let Some(threshold) = self.straggler_threshold(&stats, cx) else { return };
+        let is_isolating =
+            |worker: &WorkerId| cx.workers.reserved().get(worker).is_some_and(|reservation| reservation.shard.is_some());
+        let grace = |worker: &WorkerId| if self.cold.contains(worker) && !self.all_cold(&stats) { GRACE_FACTOR } else { 1 };
+        let is_late = |stat: &&WorkerStepStats| {
+            stat.outstanding > 0
+                && cx.now.since(stat.last_assigned).0 > threshold.0 * grace(&stat.worker)
+                && !is_isolating(&stat.worker)
+        };
+        let late: Vec<WorkerStepStats> = stats.iter().filter(|_| cx.options.speculate).filter(is_late).copied().collect();
+        let overdue = step.has_waiting() && cx.now.since(step.started_at) > threshold;
+        if late.is_empty() && !overdue {
+            return;
+        }
+        let helpers = self.idle_weights(step, cx);
+        if helpers.is_empty() {
+            return;
+        }
+        if overdue {
+            // The deferred shards are waiting for a worker that is reserved for a suspect shard, but other workers are
+            // idle now.
+            return self.lease_waiting(cx);
+        }
+        self.grant_speculative_leases(&late, &helpers, cx);
+    }
+
+    /// Returns the time after which a worker is a straggler, or `None` if there is no baseline yet.
+    ///
+    /// The baseline is the median time of the workers that have finished or, if fewer than half have, twice the median
+    /// of the last step. The threshold is `speculate_percent` of the baseline but at least `speculate_floor`,
+    /// multiplied by the number of concurrent stages.
+    fn straggler_threshold(&self, stats: &[WorkerStepStats], cx: &SchedulingContext) -> Option<Millis> {
+        let mut times: Vec<u64> = stats.iter().filter_map(completion_time).map(|time| time.0).collect();
+        times.sort_unstable();
+        let baseline = match times.len() {
+            0 => None,
+            done if done * 2 >= stats.len() => Some(times[(done - 1) / 2]),
+            _ => self.typical_step_time.map(|baseline| baseline.0 * GRACE_FACTOR),
+        };
+        let limit = baseline? * u64::from(cx.options.speculate_percent) / 100;
+        Some(Millis(limit.max(cx.options.speculate_floor.0) * u64::from(cx.concurrent_stages)))
+    }
+
+    /// Returns whether every worker has to read uncached units, in which case their times are comparable.
+    fn all_cold(&self, stats: &[WorkerStepStats]) -> bool {
+        stats.iter().all(|stat| self.cold.contains(&stat.worker))
+    }
+
+    /// Returns the weights of the ready members that have no outstanding shards in this step and are not reserved.
+    fn idle_weights(&self, step: &StepRun, cx: &SchedulingContext) -> WorkerWeights {
+        let members = self.members.iter().filter(|(id, member)| member.ready && step.outstanding_shards(**id) == 0);
+        members.filter_map(|(id, _)| cx.workers.unreserved_weight(*id).map(|weight| (*id, weight))).collect()
+    }
+
+    /// Distributes the stragglers' outstanding shards among `helpers` as speculative leases.
+    fn grant_speculative_leases(&mut self, late: &[WorkerStepStats], helpers: &WorkerWeights, cx: &mut SchedulingContext) {
+        let Some(step) = self.step.as_ref() else { return };
+        let mut outstanding: Vec<(WorkerId, Range<u32>)> = Vec::new();
+        let mut notes = Vec::new();
+        for stat in late {
+            let exclusive = step.exclusively_outstanding(stat.worker);
+            if exclusive.is_empty() {
+                continue;
+            }
+            let waited = cx.now.since(stat.last_assigned);
+            notes.push((stat.worker, exclusive.clone(), waited));
+            outstanding.extend(exclusive.into_iter().map(|range| (stat.worker, range)));
+        }
+        if outstanding.is_empty() {
+            return;
+        }
+        outstanding.sort_by_key(|(_, range)| range.start);
+        let assignments = group_by_worker(distribute_by_weight(self.group_by_unit(outstanding), helpers));
+        for (worker, shards, waited) in notes {
+            self.stragglers.insert(worker);
+            let helper_list = assignments.keys().take(8).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let text = format!(
+                "worker {worker} has had {} outstanding for {waited} ms; running speculative copies on worker {helper_list}",
+                DisplayShards(&shards)
+            );
+            self.emit_note(SchedulingNoteKind::Speculated, Some(worker), shards, text, cx);
+        }
+        let token = self.issue_token(cx);
+        for (worker, pieces) in assignments {
+            self.speculative_owners.extend(pieces.iter().map(|(unit, _)| (*unit, worker)));
+            let tagged: Vec<(WorkerId, Range<u32>)> = pieces.into_iter().flat_map(|(_, ranges)| ranges).collect();
+            let mut ranges = Vec::new();
+            tagged.iter().for_each(|(_, range)| push_merged(&mut ranges, range.clone()));
+            let Some(run) = self.step.as_mut() else { return };
+            run.grant_speculative(worker, token, &tagged, cx.now);
+            let (stage, step) = (self.stage.clone(), run.step);
+            cx.out.push(SchedulerCommand::Compute { worker, stage, step, token, ranges });
+        }
+    }
+
+    /// Records the timings of a completed step, and returns any resulting verdicts on the workers' throughput.
+    pub fn record_step_timings(&mut self, cx: &mut SchedulingContext) -> Vec<(WorkerId, PaceVerdict)> {
+        let Some(step) = self.step.as_ref() else { return Vec::new() };
+        let stats: Vec<WorkerStepStats> = step.worker_stats().collect();
+        let mut times: Vec<u64> = stats
+            .iter()
+            .filter(|stat| completed_single_assignment(stat))
+            .filter_map(completion_time)
+            .map(|time| time.0)
+            .collect();
+        times.sort_unstable();
+        self.typical_step_time = times.get(times.len().saturating_sub(1) / 2).map(|time| Millis(*time));
+        if !cx.options.speculate {
+            return Vec::new();
+        }
+        // A worker that read uncached units is comparable with the others only if all of them did.
+        let all_cold = self.all_cold(&stats);
+        let comparable = |stat: &&WorkerStepStats| all_cold || !self.cold.contains(&stat.worker);
+        let mut verdicts = Vec::new();
+        for stat in stats.iter().filter(comparable) {
+            let elapsed = cx.now.since(stat.first_assigned);
+            if self.stragglers.contains(&stat.worker) && stat.delivered < stat.granted {
+                // The straggler's progress is unknown. Assume that it was at most half done, since other workers
+                // overtook it.
+                let usual = self.typical_step_time.unwrap_or_default();
+                let pace = fixed_point_ratio(u128::from(usual.0 * u64::from(cx.concurrent_stages)), u128::from(elapsed.0)) / 2;
+                verdicts.push((stat.worker, PaceVerdict::Overtaken(pace.clamp(FULL_PACE / 4, FULL_PACE))));
+            } else if completed_single_assignment(stat)
+                && let Some(time) = completion_time(stat)
+            {
+                self.window.add(stat.worker, stat.granted, time);
+            }
+        }
+        if self.window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.pace_window) {
+            verdicts.extend(self.window.evaluate(|worker| cx.workers.weight_and_pace(worker)));
+        }
+        verdicts
+    }
+
+    /// Transfers an overtaken straggler's units to the workers that ran them speculatively, except for its reduced
+    /// share.
+    pub fn transfer_straggler_units(&mut self, worker: WorkerId, workers: &WorkerMembership) {
+        let member_weights = self.member_weights(workers);
+        let weight = u128::from(member_weights.get(&worker).copied().unwrap_or(0));
+        let weights: u128 = member_weights.values().map(|weight| u128::from(*weight)).sum();
+        let share = u128::from(self.shards()) * weight / weights.max(1);
+        let mut retained = 0;
+        for unit in 0..self.unit_owners.len() {
+            if self.unit_owners[unit] != Some(worker) {
+                continue;
+            }
+            let size = u128::from(self.cuts[unit + 1] - self.cuts[unit]);
+            match self.speculative_owners.get(&unit).filter(|helper| member_weights.contains_key(helper)) {
+                Some(helper) if retained + size / 2 >= share => self.unit_owners[unit] = Some(*helper),
+                _ => retained += size,
+            }
+        }
+        self.stale = true;
+    }
+
+    /// Emits a note about a change in a worker's share of shards.
+    pub fn note_pace(&self, worker: WorkerId, pace: u32, cx: &mut SchedulingContext) {
+        if self.members.contains_key(&worker) {
+            let percent = (u64::from(pace) * 100).div_ceil(u64::from(FULL_PACE));
+            let text = format!("worker {worker} gets {percent}% of a full share of shards from the next step on");
+            self.emit_note(SchedulingNoteKind::Paced, Some(worker), Vec::new(), text, cx);
+        }
+    }
+}
+
+/// Returns the time from the worker's first assignment until it finished, or `None` if it has not.
+fn completion_time(stats: &WorkerStepStats) -> Option<Millis> {
+    stats.finished_at.map(|done| done.since(stats.first_assigned))
+}
+
+/// Returns whether the worker received a single assignment and delivered all of it itself.
+fn completed_single_assignment(stats: &WorkerStepStats) -> bool {
+    stats.outstanding == 0 && stats.delivered == stats.granted && stats.first_assigned == stats.last_assigned
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::coverage::ShardBlock;
+    use crate::id::{FencingToken, StageId, Step, Term};
+    use crate::lease::{PartialVerdict, TokenIssuer};
+    use crate::options::SchedulingOptions;
+    use crate::stage::StagePlan;
+    use crate::stage_run::StageMember;
+
+    /// A stage whose workers have two shards each, in a step that began at time 0.
+    struct Fixture {
+        workers: WorkerMembership,
+        tokens: TokenIssuer,
+        options: SchedulingOptions,
+        concurrent_stages: u32,
+        run: StageRun,
+    }
+
+    impl Fixture {
+        fn new(workers: u64) -> Self {
+            let stage = StageId { job: "a".into(), number: 0 };
+            let plan = StagePlan::tasks(2 * workers as u32);
+            let cuts = plan.cuts().expect("tasks can be spread");
+            let home = vec![None; cuts.len() - 1];
+            let (tokens, options, run) =
+                (TokenIssuer::new(Term(1)), SchedulingOptions::default(), StageRun::new(stage, &plan, cuts, home));
+            let mut fixture = Self { workers: WorkerMembership::default(), tokens, options, concurrent_stages: 1, run };
+            for worker in (1..=workers).map(WorkerId) {
+                fixture.workers.join(worker, 1, Millis(0));
+                let member = StageMember { open_token: FencingToken::default(), ready: true, acknowledged: true, retry_at: None };
+                fixture.run.members.insert(worker, member);
+            }
+            fixture.at(0, |run, cx| run.begin(Step(0), cx));
+            fixture
+        }
+
+        fn at<T>(&mut self, now: u64, act: impl FnOnce(&mut StageRun, &mut SchedulingContext) -> T) -> Vec<String> {
+            let (mut out, now) = (Vec::new(), Millis(now));
+            let Self { workers, tokens, options, concurrent_stages: rivals, run } = self;
+            act(run, &mut SchedulingContext { workers, tokens, options, concurrent_stages: *rivals, now, out: &mut out });
+            let order = |command: &SchedulerCommand| match command {
+                SchedulerCommand::Compute { worker, ranges, .. } => Some(format!("{worker}: {ranges:?}")),
+                _ => None,
+            };
+            out.iter().filter_map(order).collect()
+        }
+
+        /// Delivers both shards of a worker at time `now`.
+        fn deliver(&mut self, worker: u64, now: u64) {
+            let (token, step) = (self.run.token, self.run.step.as_mut().expect("a step is under way"));
+            let block = ShardBlock { level: 1, index: worker as u32 - 1 };
+            let verdict = step.submit_block((WorkerId(worker), token), Term(1), block, 5, Millis(now));
+            assert!(matches!(verdict, PartialVerdict::Accept), "{verdict:?}");
+        }
+
+        /// Asserts the speculative leases that are granted at time `now`.
+        #[track_caller]
+        fn check(&mut self, now: u64, expected: &[&str]) {
+            assert_eq!(self.at(now, StageRun::speculate_on_stragglers), expected, "at {now} ms");
+        }
+    }
+
+    /// Returns a stage with four workers, of which the first three finished after 400, 500 and 900 ms.
+    fn with_one_unfinished_worker() -> Fixture {
+        let mut scene = Fixture::new(4);
+        [(1, 400), (2, 500), (3, 900)].into_iter().for_each(|(worker, now)| scene.deliver(worker, now));
+        scene
+    }
+
+    #[test]
+    fn speculation_starts_once_at_twice_the_median_time() {
+        let mut scene = with_one_unfinished_worker();
+        scene.check(1_000, &[]);
+        scene.check(1_001, &["1: [6..7]", "3: [7..8]"]);
+        scene.check(9_000, &[]);
+    }
+
+    #[test]
+    fn speculation_does_not_start_before_the_floor() {
+        let mut scene = Fixture::new(2);
+        scene.deliver(1, 3);
+        scene.check(250, &[]);
+        scene.check(251, &["1: [2..4]"]);
+    }
+
+    #[test]
+    fn the_baseline_is_twice_the_last_step_when_few_workers_are_done() {
+        let mut scene = Fixture::new(4);
+        scene.deliver(1, 100);
+        scene.check(9_000, &[]);
+        scene.run.typical_step_time = Some(Millis(100));
+        scene.check(400, &[]);
+        scene.check(401, &["1: [2..8]"]);
+    }
+
+    #[test]
+    fn a_cold_cache_doubles_the_threshold_unless_all_caches_are_cold() {
+        let mut scene = with_one_unfinished_worker();
+        scene.run.cold = BTreeSet::from([WorkerId(4)]);
+        scene.check(2_000, &[]);
+        scene.check(2_001, &["1: [6..7]", "3: [7..8]"]);
+        let mut scene = with_one_unfinished_worker();
+        scene.run.cold = (1..=4).map(WorkerId).collect();
+        scene.check(1_001, &["1: [6..7]", "3: [7..8]"]);
+    }
+
+    #[test]
+    fn two_concurrent_stages_double_the_threshold() {
+        let mut scene = Fixture { concurrent_stages: 2, ..with_one_unfinished_worker() };
+        scene.check(2_000, &[]);
+        scene.check(2_001, &["1: [6..7]", "3: [7..8]"]);
+    }
+
+    #[test]
+    fn draining_reserved_and_unready_workers_get_no_speculative_leases() {
+        let mut scene = with_one_unfinished_worker();
+        scene.workers.drain(WorkerId(1));
+        scene.workers.reserve(WorkerId(2), scene.run.stage.clone(), None);
+        scene.check(1_001, &["3: [6..8]"]);
+        let mut scene = with_one_unfinished_worker();
+        scene.run.members.values_mut().for_each(|member| member.ready = false);
+        scene.check(9_000, &[]);
+    }
+
+    #[test]
+    fn an_isolated_suspect_shard_is_never_run_speculatively() {
+        let mut scene = with_one_unfinished_worker();
+        scene.workers.reserve(WorkerId(4), scene.run.stage.clone(), Some(6));
+        scene.check(9_000, &[]);
+    }
+}

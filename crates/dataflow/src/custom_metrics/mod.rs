@@ -1,0 +1,111 @@
+//! Custom metrics defined in SQL, such as `avg(abs(prediction - target))`.
+//!
+//! The expressions inside aggregates become extra columns next to the features (`term`), and the arithmetic around the
+//! aggregates becomes a formula (`syntax`). Custom metrics are therefore accumulated in the same pass as built-in ones,
+//! including for slices, bootstrap replicates and thresholds.
+
+mod syntax;
+
+use arrow::datatypes::Schema;
+use sheaf_job::{Job, JobError};
+use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
+use sheaf_learn::model::{Model, PredictionTask};
+
+use crate::features::{FeatureType, expression};
+use crate::fitted_pipeline::FeaturePipeline;
+use crate::roles;
+use crate::score::ScorerSpec;
+use crate::view::term::{MetricTerm, TermInput};
+use crate::view::{AuxiliaryColumn, EncodingSpec};
+
+/// A job's custom metrics, planned against its prepared columns.
+#[derive(Debug, Clone, Default)]
+pub struct CustomMetricPlan {
+    formulas: Vec<(String, MetricFormula)>,
+    terms: Vec<MetricTerm>,
+}
+
+impl CustomMetricPlan {
+    /// Plans the custom metrics for a model of the given task.
+    ///
+    /// # Errors
+    /// Returns an error if a metric is not an arithmetic expression over aggregates, or refers to an unknown column.
+    pub fn plan(job: &Job, prepared: &Schema, task: PredictionTask) -> Result<Self, JobError> {
+        let (mut out, mut texts) = (Self::default(), Vec::new());
+        let known = visible_columns(job, prepared, task);
+        let columns: Vec<(String, FeatureType)> = known.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
+        for (name, sql) in &job.evaluate.own {
+            let path = format!("evaluate.metrics.{name}");
+            out.formulas.push((name.clone(), syntax::parse_formula(sql, &path, &job.params, &mut texts)?));
+            for sql in &texts[out.terms.len()..] {
+                let explained = |error: JobError| match (task, &error.hint) {
+                    (PredictionTask::Binary, None) => error.hint(
+                        "in binary classification, `prediction` and `target` are booleans that are true for the positive class",
+                    ),
+                    _ => error,
+                };
+                let planned =
+                    expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(explained)?;
+                if !planned.ty.is_numeric_feature() {
+                    return Err(JobError::at(
+                        path,
+                        format!("`{sql}` is {}, but a metric can only aggregate numbers", planned.ty.name()),
+                    ));
+                }
+                let reads = known.iter().filter(|(name, ..)| planned.reads.contains(name)).cloned().collect();
+                let params = job.params.clone().into_iter().filter(|(name, _)| planned.params.contains(name)).collect();
+                out.terms.push(MetricTerm { sql: sql.clone(), reads, params, is_positive: false, target: None, scorer: None });
+            }
+        }
+        Ok(out)
+    }
+
+    /// Returns the formula of the metric `name`.
+    pub fn formula(&self, name: &str) -> Option<&MetricFormula> {
+        self.formulas.iter().find(|(known, _)| known == name).map(|(_, formula)| formula)
+    }
+
+    /// Returns whether any term reads the model's predictions, so that its column differs between models.
+    pub fn reads_scores(&self) -> bool {
+        self.terms.iter().any(|term| term.reads(&TermInput::Score))
+    }
+
+    /// Adds the terms as columns to the view on which a model is evaluated.
+    pub fn add_to(&self, view: &mut EncodingSpec, pipeline: &FeaturePipeline, model: &Model) -> CustomMetrics {
+        let columns = |term: &MetricTerm| {
+            let scorer = term.reads(&TermInput::Score).then(|| ScorerSpec::new(pipeline.clone(), model.clone()));
+            let term =
+                MetricTerm { scorer, target: view.target.clone().filter(|_| term.reads(&TermInput::Class)), ..term.clone() };
+            [false, term.reads(&TermInput::Decision)].map(|is_positive| {
+                view.add_auxiliary(AuxiliaryColumn::Term(Box::new(MetricTerm { is_positive, ..term.clone() })))
+            })
+        };
+        CustomMetrics { formulas: self.formulas.clone(), terms: self.terms.iter().map(columns).collect() }
+    }
+}
+
+/// Returns the columns that a metric may refer to: the predictions, `target`, and the prepared columns that these do
+/// not shadow.
+fn visible_columns(job: &Job, prepared: &Schema, task: PredictionTask) -> Vec<(String, FeatureType, TermInput)> {
+    let columns = roles::columns(prepared).inputs();
+    let target = columns.iter().find(|(name, _)| Some(name) == job.columns.target.as_ref());
+    let mut builtin = match task {
+        PredictionTask::Binary => {
+            vec![("prediction", FeatureType::Bool, TermInput::Decision), ("probability", FeatureType::Float64, TermInput::Score)]
+        }
+        PredictionTask::Multiclass => vec![("prediction", target.map_or(FeatureType::Text, |(_, ty)| *ty), TermInput::Score)],
+        PredictionTask::Cluster => {
+            vec![("cluster", FeatureType::Int(32), TermInput::Score), ("distance", FeatureType::Float64, TermInput::Score)]
+        }
+        PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly => {
+            vec![("prediction", FeatureType::Float64, TermInput::Score)]
+        }
+    };
+    builtin.extend(target.map(|(name, ty)| match task {
+        PredictionTask::Binary | PredictionTask::Anomaly => ("target", FeatureType::Bool, TermInput::Class),
+        _ => ("target", *ty, TermInput::Column(name.clone())),
+    }));
+    let others = columns.iter().filter(|(name, _)| builtin.iter().all(|(taken, ..)| taken != name));
+    let others = others.map(|(name, ty)| (name.clone(), *ty, TermInput::Column(name.clone())));
+    builtin.iter().map(|(name, ty, input)| ((*name).to_owned(), *ty, input.clone())).chain(others).collect()
+}

@@ -1,0 +1,437 @@
+//! Data profiling in a single process: per-column statistics, and each column's association with a target.
+//!
+//! Rows are streamed instead of held in memory, with one pass for every 64 columns. The same rows in the same order
+//! always give the same statistics.
+
+mod extra_pass;
+
+pub use extra_pass::{ColumnHistogram, WeightedSummary};
+use sheaf_sql::session::create_session;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::compute::concat_batches;
+use arrow::datatypes::{Schema, SchemaRef};
+use futures::{StreamExt, stream};
+use serde::Serialize;
+use serde_json::json;
+use sheaf_formats::rowid::RowValues;
+use sheaf_job::Job;
+use sheaf_learn::algorithm::AlgorithmProgress;
+use sheaf_learn::hash::ValueHasher;
+use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramSpec};
+use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
+use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
+use sheaf_learn::statistics::relations::{RelationsOutput, TargetRelation};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+use crate::features::FeatureType;
+use crate::prepared::PreparedShard;
+use crate::query::local::LocalQueryRunner;
+use crate::target::{TargetKind, TargetSpec};
+use crate::view::{CompiledView, EncodedOutput, EncodingSpec, OutputSource, RowIds};
+
+/// Number of rows processed as one shard.
+const SHARD_ROWS: usize = 65_536;
+/// Maximum number of distinct values for a target to be treated as class labels.
+const MAX_CLASSES: u64 = 50;
+/// Maximum number of categories tracked when measuring a column's association with the target.
+const MAX_CATEGORIES: u64 = 10_000;
+/// A column that explains at least this fraction of the target is reported as likely target leakage.
+const LEAKAGE_THRESHOLD: f64 = 0.98;
+/// A class with less than this fraction of the rows is reported as rare.
+const RARE_CLASS_FRACTION: f64 = 0.01;
+/// Fraction of missing values from which a column gets a warning.
+const MOSTLY_MISSING: f64 = 0.95;
+/// Fraction of distinct values from which a column is reported as an identifier.
+const IDENTIFIER_DISTINCT_FRACTION: f64 = 0.97;
+
+/// The profile of a dataset.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct DataProfileReport {
+    /// Number of rows.
+    pub rows: u64,
+    /// Statistics of every numeric, date and string column.
+    pub columns: Vec<ColumnProfile>,
+    /// Each column's association with the target, strongest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub target: Vec<TargetAssociation>,
+    /// Number of duplicate rows, if requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duplicates: Option<u64>,
+    /// Number of rows whose other columns also occur with a different target value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<u64>,
+    /// Histograms of the numeric, date and timestamp columns, if requested.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub histograms: Vec<ColumnHistogram>,
+    /// Weighted statistics of the numeric columns, if there is a weight column.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub weighted: Vec<WeightedSummary>,
+    /// Likely data quality problems.
+    pub warnings: Vec<String>,
+}
+
+/// The association between one column and the target.
+#[derive(Debug, Clone, Serialize)]
+pub struct TargetAssociation {
+    /// The column.
+    pub column: String,
+    /// Fraction of the target that the column explains, from 0 to 1: explained variance, or explained entropy if both
+    /// are categorical.
+    pub share: f64,
+    /// The p-value of the association.
+    pub p: f64,
+}
+
+/// Profiles the prepared rows of a job.
+pub struct DataProfiler<'a> {
+    /// The local query runner that reads the rows.
+    pub local: &'a LocalQueryRunner,
+    /// The object stores that hold the input files.
+    pub stores: &'a StoreRegistry,
+    /// The job whose prepared rows are profiled.
+    pub job: &'a Job,
+    /// The query's timestamp, in nanoseconds since the Unix epoch.
+    pub now_ns: i64,
+}
+
+/// Optional analyses to run in addition to the column statistics.
+#[derive(Debug, Clone, Default)]
+pub struct DataProfileOptions {
+    /// The target column.
+    pub target: Option<String>,
+    /// Whether to count duplicate rows.
+    pub duplicates: bool,
+    /// Number of histogram bins for each numeric, date or timestamp column.
+    pub bins: Option<u16>,
+    /// The sample weight column for means, variances and histograms.
+    pub weight: Option<String>,
+    /// The time column. Defaults to the job's time column.
+    pub time: Option<String>,
+}
+
+impl DataProfiler<'_> {
+    /// Computes the profile.
+    ///
+    /// # Errors
+    /// Returns an error if the rows cannot be read or the target column does not exist.
+    pub async fn describe(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
+        let counted = self.count().await?;
+        let (rows, schema) = counted;
+        let typed: Vec<(String, FeatureType)> = schema
+            .fields()
+            .iter()
+            .filter_map(|field| Some((field.name().clone(), FeatureType::from_arrow(field.data_type())?)))
+            .collect();
+        let (vectors, typed): (Vec<_>, Vec<_>) = typed.into_iter().partition(|(_, ty)| *ty == FeatureType::Vector);
+        let output = |(name, ty): &(String, FeatureType)| {
+            let source =
+                if *ty == FeatureType::Text { OutputSource::Glimpse(name.clone()) } else { OutputSource::Number(name.clone()) };
+            EncodedOutput { name: name.clone(), source }
+        };
+        let view = EncodingSpec { outputs: typed.iter().map(output).collect(), ..EncodingSpec::new(typed.clone()) };
+        let params = json!({"draw": ProfileSampler { seed: 0, rows, edges: 0 }});
+        let profile = self.run_program(&view, "profile", params).await?;
+        let profile: ProfileOutput = serde_json::from_value(profile).map_err(|e| DataError::internal("profile", e))?;
+        let mut columns = profile.columns;
+        let types: BTreeMap<&String, FeatureType> = typed.iter().map(|(name, ty)| (name, *ty)).collect();
+        for column in &mut columns {
+            column.data_type = types.get(&column.name).map_or_else(String::new, |ty| ty.name());
+        }
+        let mut out =
+            DataProfileReport { rows, warnings: column_warnings(rows, &columns), columns, ..DataProfileReport::default() };
+        out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` is a vector column and is not profiled")));
+        if let Some(target) = &options.target {
+            self.add_target_associations(target, &typed, &mut out).await?;
+        }
+        self.run_extra_pass(options, &typed, &mut out).await?;
+        if options.duplicates {
+            self.count_duplicates(options.target.as_deref(), &schema, &mut out).await?;
+        }
+        Ok(out)
+    }
+
+    /// Returns the number of rows and their schema.
+    async fn count(&self) -> Result<(u64, SchemaRef), DataError> {
+        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
+        let (schema, mut rows) = (Arc::clone(&read.schema), 0);
+        while let Some(batch) = read.next().await? {
+            rows += batch.num_rows() as u64;
+        }
+        Ok((rows, schema))
+    }
+
+    /// Runs the distributed algorithm named `program` over all rows in this process and returns its result.
+    async fn run_program(
+        &self,
+        view: &EncodingSpec,
+        program: &str,
+        params: serde_json::Value,
+    ) -> Result<serde_json::Value, DataError> {
+        let failed = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
+        let spec = ProgramSpec { name: program.to_owned(), params, schema: view.schema() };
+        let program: Arc<dyn DistributedProgram> = Arc::from(spec.build().map_err(failed)?);
+        let mut state = program.start().map_err(failed)?;
+        loop {
+            let message = Arc::new(program.step_input(&state).map_err(failed)?);
+            let read = self.local.prepared(self.job, self.now_ns, None).await?;
+            let compiled = Arc::new(view.compile(Arc::clone(&read.schema), &create_session(self.stores, self.now_ns))?);
+            let (schema, threads) = (Arc::clone(&read.schema), std::thread::available_parallelism().map_or(1, usize::from));
+            let parts = into_shards(read.rows, schema).map(|shard| {
+                let (program, message, view) = (Arc::clone(&program), Arc::clone(&message), Arc::clone(&compiled));
+                async move {
+                    let partial = tokio::task::spawn_blocking(move || compute_partial(&*program, &message, &view, &shard?)).await;
+                    partial.map_err(|e| DataError::internal("profile", e))?
+                }
+            });
+            let mut parts = Box::pin(parts.buffered(threads));
+            // Merge along the reduction tree, as a cluster does. The result does not depend on the tree's size.
+            let mut merger = ReductionTreeMerger::new(u32::MAX);
+            let mut index = 0;
+            while let Some(partial) = parts.next().await {
+                merger.insert(ReductionBlock { level: 0, index }, partial?, |a, b| program.merge(a, b)).map_err(failed)?;
+                index += 1;
+            }
+            let mut total: Option<ErasedPartial> = None;
+            for (_, part) in merger.into_blocks().into_iter().rev() {
+                total = merge_optional(total, part, |a, b| program.merge(a, b)).map_err(failed)?;
+            }
+            drop(parts);
+            if program.update(&mut state, total).map_err(failed)? == AlgorithmProgress::Done {
+                return program.finish(state).map_err(failed);
+            }
+        }
+    }
+
+    /// Measures the association of every other column with the target, and warns about missing labels, rare classes and
+    /// leakage.
+    async fn add_target_associations(
+        &self,
+        target: &str,
+        typed: &[(String, FeatureType)],
+        out: &mut DataProfileReport,
+    ) -> Result<(), DataError> {
+        let profile = out.columns.iter().find(|column| column.name == target);
+        let (Some(profile), Some((_, data_type))) = (profile, typed.iter().find(|(name, _)| name == target)) else {
+            let names: Vec<&str> = typed.iter().map(|(name, _)| name.as_str()).collect();
+            return Err(DataError::input(
+                "profile",
+                format!("target column `{target}` not found; available columns: {}", names.join(", ")),
+            ));
+        };
+        if profile.missing > 0 {
+            out.warnings.push(format!(
+                "`{target}` is missing in {} of {} rows; filter them out before training",
+                profile.missing, out.rows
+            ));
+        }
+        let names = out.rows - profile.missing;
+        if names == 0 {
+            return Ok(());
+        }
+        let classes = (profile.exact && profile.distinct <= MAX_CLASSES).then(|| class_labels(profile, *data_type)).flatten();
+        for frequent in profile.top.iter().filter(|_| classes.is_some() && profile.distinct < 10) {
+            let share = frequent.rows as f64 / names as f64;
+            if share < RARE_CLASS_FRACTION {
+                out.warnings.push(format!(
+                    "`{target}` has the rare class {}: {} of {names} rows",
+                    format_value(&frequent.value),
+                    frequent.rows
+                ));
+            }
+        }
+        let kind = classes.map_or(TargetKind::Number, |values| TargetKind::Multiclass { values });
+        if *data_type == FeatureType::Text && kind == TargetKind::Number {
+            out.warnings.push(format!(
+                "`{target}` is a string column with {} distinct values, too many to measure its association with other columns",
+                profile.distinct
+            ));
+            return Ok(());
+        }
+        let few = |name: &str| {
+            out.columns.iter().any(|c| c.name == name && c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows)
+        };
+        let output = |(name, ty): &(String, FeatureType)| match ty {
+            _ if name == target => None,
+            FeatureType::Text => {
+                few(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
+            }
+            _ => Some(EncodedOutput { name: name.clone(), source: OutputSource::Number(name.clone()) }),
+        };
+        let outputs = typed.iter().filter_map(output).collect();
+        let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
+        // Row IDs derived from the target exclude the rows where it is missing.
+        let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Without };
+        let view = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed.to_vec()) };
+        let found = self.run_program(&view, "relations", json!({"limit": MAX_CATEGORIES})).await?;
+        let found: RelationsOutput = serde_json::from_value(found).map_err(|e| DataError::internal("relations", e))?;
+        let association = |(column, relation): (String, TargetRelation)| {
+            let p = relation.test().p;
+            TargetAssociation { column, share: relation.explained_fraction(), p: if p.is_finite() { p } else { 1.0 } }
+        };
+        out.target = found.columns.into_iter().map(association).collect();
+        out.target.sort_by(|a, b| b.share.total_cmp(&a.share).then_with(|| a.column.cmp(&b.column)));
+        for association in out.target.iter().filter(|association| association.share >= LEAKAGE_THRESHOLD) {
+            let share = format::percent(association.share);
+            out.warnings.push(format!("`{}` alone explains {share} of `{target}`: possible target leakage", association.column));
+        }
+        Ok(())
+    }
+
+    /// Counts duplicate rows, and rows that differ only in the target.
+    async fn count_duplicates(
+        &self,
+        target: Option<&str>,
+        schema: &Schema,
+        out: &mut DataProfileReport,
+    ) -> Result<(), DataError> {
+        let others: Vec<usize> =
+            (0..schema.fields().len()).filter(|at| Some(schema.field(*at).name().as_str()) != target).collect();
+        let target_index = target.and_then(|target| schema.index_of(target).ok());
+        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
+        let mut seen: Vec<(u128, u64)> = Vec::new();
+        while let Some(batch) = read.next().await? {
+            let hashes = hash_rows(&batch, &others)?;
+            let targets = target_index.map(|target_index| self::hash_rows(&batch, &[target_index])).transpose()?;
+            let target_hash = |row: usize| targets.as_ref().map_or(0, |targets| targets[row] as u64);
+            seen.extend(hashes.into_iter().enumerate().map(|(row, hash)| (hash, target_hash(row))));
+        }
+        seen.sort_unstable();
+        let (mut duplicates, mut conflicts) = (0, 0);
+        for group in seen.chunk_by(|a, b| a.0 == b.0) {
+            let different = group.chunk_by(|a, b| a.1 == b.1).count();
+            duplicates += (group.len() - different) as u64;
+            conflicts += if different > 1 { group.len() as u64 } else { 0 };
+        }
+        out.duplicates = Some(duplicates);
+        if duplicates > 0 {
+            out.warnings.push(format!("{duplicates} duplicate rows: the train and test splits may share them"));
+        }
+        if let Some(target) = target {
+            out.conflicts = Some(conflicts);
+            if conflicts > 0 {
+                out.warnings.push(format!("{conflicts} rows have conflicting labels: they are identical except for `{target}`"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn hash_rows(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, DataError> {
+    let batch = batch.project(columns).map_err(|e| DataError::internal("profile", e))?;
+    let (values, mut hasher) = (RowValues::new(batch.columns())?, ValueHasher::new());
+    Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
+}
+
+/// Returns the target's values as class labels, with numbers in ascending order and strings in byte order.
+fn class_labels(profile: &ColumnProfile, ty: FeatureType) -> Option<Vec<String>> {
+    let is_integer = |x: f64| x.fract() == 0.0;
+    let text = |value: &ProfileValue| match value {
+        ProfileValue::Text(text) => Some((0.0, String::from_utf8(text.0.clone()).ok()?)),
+        ProfileValue::Number(x) if ty == FeatureType::Bool => Some((*x, (*x != 0.0).to_string())),
+        ProfileValue::Number(x) if ty.is_integer() && is_integer(*x) => Some((*x, format!("{x}"))),
+        ProfileValue::Number(_) => None,
+    };
+    let mut values: Vec<(f64, String)> = profile.top.iter().map(|met| text(&met.value)).collect::<Option<_>>()?;
+    values.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
+    (values.len() as u64 == profile.distinct).then(|| values.into_iter().map(|(_, text)| text).collect())
+}
+
+fn format_value(value: &ProfileValue) -> String {
+    match value {
+        ProfileValue::Number(x) => format!("{x}"),
+        ProfileValue::Text(text) => format!("`{}`", String::from_utf8_lossy(&text.0)),
+    }
+}
+
+/// Returns warnings for columns that are constant, mostly missing, identifiers, or contain infinite values.
+fn column_warnings(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
+    let mut out = Vec::new();
+    for column in columns.iter().filter(|_| rows > 1) {
+        let (name, values) = (&column.name, column.rows - column.missing);
+        let missing = column.missing as f64 / rows as f64;
+        let could_be_id = matches!(column.data_type.as_str(), "utf8") || column.data_type.contains("int");
+        if column.distinct <= 1 && column.missing == 0 {
+            out.push(format!("`{name}` is constant"));
+        } else if missing >= MOSTLY_MISSING {
+            out.push(format!("`{name}` is missing in {} of the rows", format::percent(missing)));
+        } else if could_be_id && values > 20 && column.distinct as f64 >= IDENTIFIER_DISTINCT_FRACTION * values as f64 {
+            out.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
+        }
+        if let Some(numbers) = column.numbers.as_ref().filter(|numbers| numbers.infinite > 0) {
+            out.push(format!("`{name}` is infinite in {} rows", numbers.infinite));
+        }
+    }
+    out
+}
+
+/// Number formatting for messages.
+mod format {
+    pub(super) fn percent(share: f64) -> String {
+        format!("{:.1} %", 100.0 * share)
+    }
+}
+
+/// Computes one shard's partial result for a step.
+fn compute_partial(
+    program: &dyn DistributedProgram,
+    message: &[u8],
+    view: &CompiledView,
+    shard: &PreparedShard,
+) -> Result<Option<ErasedPartial>, DataError> {
+    let encoded = view.encode(shard)?;
+    let chapters = program.new_broadcast_variables();
+    let step = program.open_step(&chapters, 0, message).map_err(|e| DataError::internal("profile", e))?;
+    Ok(step.partial(&encoded, &mut program.new_shard_state()))
+}
+
+/// Regroups a stream of batches into shards of `SHARD_ROWS` rows.
+fn into_shards(
+    rows: crate::query::RowStream,
+    schema: SchemaRef,
+) -> impl futures::Stream<Item = Result<PreparedShard, DataError>> {
+    struct ShardBuffer {
+        rows: crate::query::RowStream,
+        schema: SchemaRef,
+        batches: Vec<RecordBatch>,
+        buffered_rows: usize,
+        index: u32,
+    }
+    let cut = ShardBuffer { rows, schema, batches: Vec::new(), buffered_rows: 0, index: 0 };
+    stream::try_unfold(cut, |mut cut| async move {
+        while cut.buffered_rows < SHARD_ROWS {
+            match cut.rows.next().await.transpose()? {
+                Some(batch) => {
+                    cut.buffered_rows += batch.num_rows();
+                    cut.batches.push(batch);
+                }
+                None => break,
+            }
+        }
+        if cut.buffered_rows == 0 {
+            return Ok(None);
+        }
+        let all = concat_batches(&cut.schema, &cut.batches).map_err(|e| DataError::internal("profile", e))?;
+        let taken = all.num_rows().min(SHARD_ROWS);
+        let rest = all.slice(taken, all.num_rows() - taken);
+        cut.buffered_rows = rest.num_rows();
+        cut.batches = if cut.buffered_rows > 0 { vec![rest] } else { Vec::new() };
+        let shard = PreparedShard { index: cut.index, batch: all.slice(0, taken), row_ids: vec![0; taken] };
+        cut.index += 1;
+        Ok(Some((shard, cut)))
+    })
+}
+
+/// Returns a minimal job whose prepared rows are the result of `prepare` over `tables`.
+pub fn profiling_job(
+    tables: Vec<sheaf_job::TableSpec>,
+    prepare: Option<String>,
+    params: BTreeMap<String, sheaf_job::JobParam>,
+) -> Result<Job, DataError> {
+    let job = json!({"version": 1, "name": "profile", "tables": tables, "prepare": prepare, "params": params});
+    serde_json::from_value(job).map_err(|e| DataError::internal("profile", e))
+}

@@ -1,0 +1,270 @@
+//! Optional profiling pass over numeric, date and timestamp columns.
+//!
+//! It computes histograms and weighted moments, and detects two kinds of leakage: columns that perfectly separate the
+//! target's classes, and timestamps later than the row's own time. The pass runs only if one of these is needed.
+
+use std::collections::BTreeMap;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use serde::Serialize;
+use sheaf_job::features::frame::suggest_name;
+use sheaf_learn::distributions::ln_gamma;
+use sheaf_learn::math::ln;
+use sheaf_learn::statistics::category_targets::WeightedMoments;
+use sheaf_learn::statistics::profile::ColumnProfile;
+use sheaf_storage::error::DataError;
+
+use super::{DataProfileOptions, DataProfileReport, DataProfiler, LEAKAGE_THRESHOLD, MAX_CLASSES};
+use crate::features::column_types::to_f64;
+use crate::features::distinct::distinct_strings;
+use crate::features::{FeatureType, FitError};
+use crate::view::column_reader;
+
+/// Significance level for perfect class separation, which small classes can show by chance.
+const SEPARATION_P_VALUE: f64 = 1e-4;
+const DAY_NS: f64 = 86_400e9;
+
+/// A column's name and type.
+type TypedColumn = (String, FeatureType);
+
+/// Histogram of a column's finite values, with the conventions of `numpy.histogram`.
+#[derive(Debug, Clone, Serialize)]
+pub struct ColumnHistogram {
+    /// The column.
+    pub column: String,
+    /// Edges of equal-width bins from the minimum to the maximum. Bins include their lower edge, and the last bin also
+    /// includes its upper edge.
+    pub edges: Vec<f64>,
+    /// Row count or total weight of each bin.
+    pub counts: Vec<f64>,
+}
+
+/// Weighted mean and variance of a column's finite values.
+#[derive(Debug, Clone, Serialize)]
+pub struct WeightedSummary {
+    /// The column.
+    pub column: String,
+    /// Sum of the weights.
+    pub weight: f64,
+    /// Mean.
+    pub mean: f64,
+    /// Variance, ddof 0.
+    pub variance: f64,
+}
+
+impl ColumnHistogram {
+    /// Creates an empty histogram, or returns `None` if the column has no values. A constant column gets one bin.
+    fn for_column(profile: &ColumnProfile, bins: u16) -> Option<Self> {
+        let stats = profile.numbers.as_ref()?;
+        let (low, high) = (stats.min?, stats.max?);
+        let bins = if high > low && (high - low).is_finite() { bins.max(1) } else { 1 };
+        let inner = (1..bins).map(|bin| low + (high - low) / f64::from(bins) * f64::from(bin));
+        let edges = std::iter::once(low).chain(inner).chain([high]).collect();
+        Some(Self { column: profile.name.clone(), edges, counts: vec![0.0; usize::from(bins)] })
+    }
+
+    fn add(&mut self, x: f64, weight: f64) {
+        let bin = self.edges[1..self.counts.len()].partition_point(|edge| *edge <= x);
+        self.counts[bin] += weight;
+    }
+}
+
+/// The range of a column's values within one class.
+#[derive(Clone, Copy)]
+struct ClassRange {
+    rows: f64,
+    low: f64,
+    high: f64,
+}
+
+const EMPTY_RANGE: ClassRange = ClassRange { rows: 0.0, low: f64::INFINITY, high: f64::NEG_INFINITY };
+
+/// Per-row class, weight and time of a batch. Each is empty if it is not needed.
+struct RowAttributes {
+    classes: Vec<Option<usize>>,
+    weights: Vec<f64>,
+    times: Option<(Vec<f64>, FeatureType)>,
+}
+
+/// Running statistics of one column.
+struct ColumnAccumulator<'a> {
+    column: &'a TypedColumn,
+    histogram: Option<ColumnHistogram>,
+    tally: WeightedMoments,
+    class_ranges: Vec<ClassRange>,
+    future_rows: u64,
+}
+
+impl ColumnAccumulator<'_> {
+    fn update(&mut self, values: &[f64], attributes: &RowAttributes) {
+        let ty = self.column.1;
+        let times = attributes.times.as_ref().filter(|_| is_time(ty));
+        for (row, x) in values.iter().copied().enumerate().filter(|(_, x)| x.is_finite()) {
+            let weight = attributes.weights.get(row).copied();
+            if let Some(histogram) = &mut self.histogram {
+                histogram.add(x, weight.unwrap_or(1.0));
+            }
+            if let Some(weight) = weight {
+                self.tally += WeightedMoments { weight, mean: x, deviation: 0.0 };
+            }
+            if let Some(span) = attributes.classes.get(row).copied().flatten().and_then(|class| self.class_ranges.get_mut(class))
+            {
+                *span = ClassRange { rows: span.rows + 1.0, low: span.low.min(x), high: span.high.max(x) };
+            }
+            if let Some((times, row_time_type)) = times {
+                // A timestamp is truncated to its day when compared with a date.
+                self.future_rows +=
+                    u64::from(if ty == *row_time_type { x > times[row] } else { day(x, ty) > day(times[row], *row_time_type) });
+            }
+        }
+    }
+
+    /// Returns whether the classes occupy disjoint value ranges, and this is unlikely to be chance.
+    ///
+    /// Of the `n!` orderings of the rows, `k! * n_1! * ... * n_k!` separate the `k` classes.
+    fn separates_classes(&self) -> bool {
+        let mut spans = self.class_ranges.clone();
+        spans.sort_by(|a, b| a.low.total_cmp(&b.low));
+        let ln_factorial = |count: f64| ln_gamma(count + 1.0);
+        let ln_separating = ln_factorial(spans.len() as f64) + spans.iter().map(|span| ln_factorial(span.rows)).sum::<f64>();
+        spans.iter().all(|span| span.rows > 0.0)
+            && spans.windows(2).all(|pair| pair[0].high < pair[1].low)
+            && ln_separating - ln_factorial(spans.iter().map(|span| span.rows).sum::<f64>()) < ln(SEPARATION_P_VALUE)
+    }
+
+    /// Adds the column's histogram, weighted moments and warnings to `out`.
+    fn report(self, options: &DataProfileOptions, time: Option<&TypedColumn>, out: &mut DataProfileReport) {
+        let (name, ty) = self.column;
+        let already_reported =
+            out.target.iter().any(|association| association.column == *name && association.share >= LEAKAGE_THRESHOLD);
+        if let Some(target) =
+            options.target.as_ref().filter(|target| *target != name && !already_reported && self.separates_classes())
+        {
+            out.warnings.push(format!("`{name}` alone separates the classes of `{target}`: possible target leakage"));
+        }
+        if let Some((time, _)) = time.filter(|_| self.future_rows > 0 && options.target.as_ref() != Some(name)) {
+            out.warnings.push(format!(
+                "`{name}` is after `{time}` in {} of {} rows: possible leakage from the future",
+                self.future_rows, out.rows
+            ));
+        }
+        let WeightedMoments { weight, mean, deviation } = self.tally;
+        if weight > 0.0 && !is_time(*ty) && options.weight.as_ref() != Some(name) {
+            out.weighted.push(WeightedSummary { column: name.clone(), weight, mean, variance: deviation / weight });
+        }
+        out.histograms.extend(self.histogram);
+    }
+}
+
+impl DataProfiler<'_> {
+    /// Runs the extra pass and adds its results to `out`. Reads no rows if none of its analyses apply.
+    pub(super) async fn run_extra_pass(
+        &self,
+        options: &DataProfileOptions,
+        typed: &[TypedColumn],
+        out: &mut DataProfileReport,
+    ) -> Result<(), DataError> {
+        let weight = find_column(typed, options.weight.as_deref(), FeatureType::is_number, "numbers")?;
+        let job_time = typed.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_time(*ty));
+        let time = find_column(typed, options.time.as_deref(), is_time, "dates or times")?.or(job_time);
+        let time = time.filter(|_| typed.iter().filter(|(_, ty)| is_time(*ty)).count() > 1);
+        let profile = |name: &str| out.columns.iter().find(|column| column.name == name);
+        let class_target =
+            options.target.as_deref().and_then(profile).filter(|target| target.exact && target.distinct <= MAX_CLASSES);
+        let classes = class_target.map_or(0, |target| target.distinct as usize);
+        let target = typed.iter().find(|(name, _)| classes > 1 && options.target.as_ref() == Some(name));
+        if options.bins.is_none() && weight.or(time).or(target).is_none() {
+            return Ok(());
+        }
+        let mut accumulators = Vec::new();
+        for column in typed.iter().filter(|(_, ty)| *ty != FeatureType::Text) {
+            let bins = options.bins.filter(|_| column.1 != FeatureType::Bool);
+            let histogram = bins.and_then(|bins| ColumnHistogram::for_column(profile(&column.0)?, bins));
+            accumulators.push(ColumnAccumulator {
+                column,
+                histogram,
+                tally: WeightedMoments::default(),
+                class_ranges: vec![EMPTY_RANGE; classes],
+                future_rows: 0,
+            });
+        }
+        let mut class_indices = BTreeMap::new();
+        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
+        while let Some(batch) = read.next().await? {
+            let attributes = RowAttributes {
+                classes: target.map(|target| read_classes(&batch, target, &mut class_indices)).transpose()?.unwrap_or_default(),
+                weights: weight.map(|weight| read_weights(&batch, weight)).transpose()?.unwrap_or_default(),
+                times: time.map(|time| read_values(&batch, time).map(|times| (times, time.1))).transpose()?,
+            };
+            for accumulator in &mut accumulators {
+                let values = read_values(&batch, accumulator.column)?;
+                accumulator.update(&values, &attributes);
+            }
+        }
+        for accumulator in accumulators {
+            accumulator.report(options, time, out);
+        }
+        Ok(())
+    }
+}
+
+fn is_time(ty: FeatureType) -> bool {
+    matches!(ty, FeatureType::Date | FeatureType::Timestamp)
+}
+
+fn day(time: f64, ty: FeatureType) -> f64 {
+    if ty == FeatureType::Date { time } else { (time / DAY_NS).floor() }
+}
+
+/// Looks up the column `name`, if given, and checks its type with `fits`. `what` describes the expected type in the
+/// error.
+fn find_column<'a>(
+    typed: &'a [TypedColumn],
+    name: Option<&str>,
+    fits: fn(FeatureType) -> bool,
+    what: &str,
+) -> Result<Option<&'a TypedColumn>, DataError> {
+    let Some(name) = name else { return Ok(None) };
+    let message = match typed.iter().find(|(candidate, _)| candidate == name) {
+        Some(column) if fits(column.1) => return Ok(Some(column)),
+        Some((_, ty)) => format!("`{name}` has type {}, but must contain {what}; cast it in a SELECT", ty.name()),
+        None => {
+            let hint = suggest_name(name, typed.iter().map(|(candidate, _)| candidate.as_str()), "there are:");
+            format!("unknown column `{name}`: {hint}")
+        }
+    };
+    Err(DataError::input("profile", message))
+}
+
+fn read_column(batch: &RecordBatch, column: &TypedColumn) -> Result<ArrayRef, FitError> {
+    column_reader(batch.schema_ref(), &column.0, None)?.read(batch)
+}
+
+fn read_values(batch: &RecordBatch, column: &TypedColumn) -> Result<Vec<f64>, FitError> {
+    Ok(to_f64(&read_column(batch, column)?, column.1))
+}
+
+fn read_weights(batch: &RecordBatch, column: &TypedColumn) -> Result<Vec<f64>, DataError> {
+    let weights = read_values(batch, column)?;
+    if weights.iter().all(|weight| weight.is_finite() && *weight >= 0.0) {
+        return Ok(weights);
+    }
+    let message = format!("`{}` has a missing, infinite or negative weight: correct it in a SELECT", column.0);
+    Err(DataError::input("profile", message))
+}
+
+/// Returns the class index of each row, or `None` where the target is missing. Classes are numbered in order of first
+/// appearance.
+fn read_classes(
+    batch: &RecordBatch,
+    target: &TypedColumn,
+    class_indices: &mut BTreeMap<Vec<u8>, usize>,
+) -> Result<Vec<Option<usize>>, FitError> {
+    let (codes, values) = distinct_strings(&read_column(batch, target)?, target.1)?;
+    let mut class_by_code: Vec<Option<usize>> = vec![None; values.len()];
+    let class = |code: &u32| {
+        let (at, next) = (*code as usize, class_indices.len());
+        Some(*class_by_code.get_mut(at)?.get_or_insert_with(|| *class_indices.entry(values[at].to_vec()).or_insert(next)))
+    };
+    Ok(codes.iter().map(class).collect())
+}

@@ -1,0 +1,96 @@
+//! Column usage report: each prepared column's role, whether the job reads it, and why.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::Schema;
+use serde::{Deserialize, Serialize};
+use sheaf_job::Job;
+use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind};
+use sheaf_job::features::{FeaturePlan, type_name};
+
+use crate::pipeline::{fit_statistics, is_encodable};
+use crate::roles::ROW_LABEL;
+use crate::target;
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
+
+/// The usage of one prepared column.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnUse {
+    /// The prepared column.
+    pub name: String,
+    /// Its type.
+    pub data_type: String,
+    /// `feature`, `target`, `key`, `ignore`, …; several are separated by commas.
+    pub role: String,
+    /// Whether the job reads it.
+    pub used: bool,
+    /// A human-readable reason why the column is or is not used.
+    pub why: String,
+}
+
+/// Returns the usage of all prepared columns, in order.
+pub(crate) fn column_uses(job: &Job, prepared: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
+    let read = read_by_features(plan);
+    let start = plan.roles.iter();
+    let positions = sheaf_formats::types::index_by_name(prepared);
+    let usage = |col: &FeatureColumn| {
+        let data_type = positions.get(col.name.as_str()).map(|at| type_name(prepared.field(*at).data_type())).unwrap_or_default();
+        let role = col.role.clone().unwrap_or_else(|| "feature".into());
+        let feature = read.contains(&col.name);
+        let needed = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));
+        let why = usage_reason(job, plan, col, feature);
+        ColumnUse { name: col.name.clone(), data_type, role, used: feature || needed, why }
+    };
+    start.map(usage).collect()
+}
+
+fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feature: bool) -> String {
+    let algorithm = job.train.as_ref().map_or("nothing", |t| t.algorithm.as_str());
+    let role = col.role.as_deref().map(|r| r.split(", ").next().unwrap_or(r));
+    match role {
+        Some("target") if job.train.as_ref().is_some_and(target::is_unsupervised) => match target::has_class_labels(job) {
+            Some(_) => "used for evaluation only, not for training".into(),
+            None => "not used for training or as a feature".into(),
+        },
+        Some("target") if plan.transform_target.is_some() => "feature steps are fitted against it".into(),
+        Some("target") => format!("target of {algorithm}"),
+        Some("key") => "identifies the row".into(),
+        Some("weight") => "sample weight".into(),
+        Some("offset") => "added to the linear predictor".into(),
+        Some("query") => "groups the rows that are ranked together".into(),
+        Some("split") => "assigns the row to a split".into(),
+        Some(_) if feature => "not a feature, but read by a step".into(),
+        Some("ignore") => "listed in columns.ignore".into(),
+        Some(ROW_LABEL) => "the index of a pandas frame; rename it in `prepare` to use it as a feature".into(),
+        Some(_) => "has a role, but is not read".into(),
+        None => match (plan.notes.get(&col.name), feature) {
+            (Some(note), true) => format!("other features are derived from it; {note}"),
+            (Some(note), false) => note.clone(),
+            (None, true) => describe_encoding(plan, &col.name),
+            (None, false) if plan.frame.get(&col.name).is_some_and(|c| c.feature) => match is_encodable(&col.kind) {
+                true => "replaced by a step that does not read it".into(),
+                false => format!("{} and no step encodes it", col.kind.name()),
+            },
+            (None, false) => "not needed by any feature".into(),
+        },
+    }
+}
+
+fn describe_encoding(plan: &FeaturePlan, name: &str) -> String {
+    match plan.frame.get(name).map(|c| &c.kind) {
+        Some(FeatureColumnKind::Slots) if plan.is_native_categorical(name) => "feature, treated as categorical".into(),
+        Some(FeatureColumnKind::Slots) => "feature, one-hot encoded".into(),
+        Some(FeatureColumnKind::Sparse(_)) => "feature, hashed".into(),
+        Some(FeatureColumnKind::Words) => "feature, bag of words".into(),
+        _ => "feature".into(),
+    }
+}
+
+/// Returns the prepared columns that the final features depend on.
+fn read_by_features(plan: &FeaturePlan) -> BTreeSet<String> {
+    let features = plan.frame.features().filter(|c| is_encodable(&c.kind));
+    let outputs = features.map(|c| EncodedOutput { name: c.name.clone(), source: OutputSource::Feature }).collect();
+    EncodingSpec { steps: fit_statistics::to_fitted_steps(&plan.steps), outputs, ..EncodingSpec::new(plan.inputs.clone()) }
+        .required_ops()
+        .1
+}

@@ -1,0 +1,305 @@
+//! Statistics for fitting feature steps: builds the requests and interprets their results.
+//!
+//! Each precondition on the key, split and target takes one request. Steps that do not depend on each other's output
+//! share one request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use sheaf_job::features::statistics::{self, FeatureStatistic};
+use sheaf_job::features::{FeatureOp, PlannedStep, StepAction, StepFitResult, UnfittedStep};
+use sheaf_learn::program::{ProgramSpec, shared_scan};
+use sheaf_learn::shard::DataSplit;
+use sheaf_learn::statistics::counts::CountsOutput;
+use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
+
+use crate::features::{FeatureType, FitError, FittedStep};
+use crate::pipeline::{FitPrecondition, FitRequest, PipelineFitter};
+use crate::target::{self, TargetKind};
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
+
+/// Maximum number of distinct values in a split column.
+const MAX_SPLIT_VALUES: u64 = 1_000;
+/// Every integer up to this magnitude (2^53) is exactly representable as an `f64`.
+const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+
+/// Returns a request that runs `program` over `columns`, each encoded as `source` specifies.
+pub(crate) fn request(
+    label: String,
+    mut view: EncodingSpec,
+    columns: &[String],
+    source: impl Fn(String) -> OutputSource,
+    program: (&str, Value),
+) -> FitRequest {
+    view.outputs = columns.iter().map(|name| EncodedOutput { name: name.clone(), source: source(name.clone()) }).collect();
+    let schema = view.schema();
+    FitRequest { label, view, program: ProgramSpec { name: program.0.into(), params: program.1, schema } }
+}
+
+/// Returns the request that verifies a precondition.
+pub(crate) fn precondition_request(fitting: &PipelineFitter, precondition: FitPrecondition) -> FitRequest {
+    let view = EncodingSpec::new(fitting.inputs.clone());
+    let roles = &fitting.roles;
+    match precondition {
+        FitPrecondition::Key => {
+            let null = |column| OutputSource::Flag { test: RowPredicate::Null(column), filter: None };
+            request(format!("check key {}", abbreviate_names(&roles.key)), view, &roles.key, null, ("counts", json!({})))
+        }
+        FitPrecondition::Split => {
+            let column: Vec<String> = fitting.split.column().map(String::from).into_iter().collect();
+            let program = ("vocabulary", json!({"limit": MAX_SPLIT_VALUES, "segment": "all"}));
+            request(format!("check split {}", column.join(", ")), view, &column, OutputSource::Text, program)
+        }
+        FitPrecondition::Classes => {
+            let column: Vec<String> = roles.target.iter().cloned().collect();
+            let params = json!({"limit": target::MAX_CLASSES, "segment": "all", "advice": target::TOO_MANY_CLASSES_HINT});
+            let program = ("vocabulary", params);
+            request(format!("check target {}", column.join(", ")), view, &column, OutputSource::Text, program)
+        }
+        FitPrecondition::Numbers => {
+            let columns: Vec<String> = numeric_roles(fitting).into_iter().map(|(_, column)| column).collect();
+            let view = EncodingSpec { split: fitting.split.clone(), ..view };
+            request(format!("check {}", columns.join(", ")), view, &columns, OutputSource::Number, ("moments", json!({})))
+        }
+    }
+}
+
+/// Returns the `(role, column)` pairs whose columns must be numeric.
+fn numeric_roles(fitting: &PipelineFitter) -> Vec<(&'static str, String)> {
+    let roles = &fitting.roles;
+    let target = roles.target.as_ref().filter(|_| fitting.classifier == Some(false));
+    let all = [("target", target), ("weight", roles.weight.as_ref()), ("offset", roles.offset.as_ref())];
+    all.into_iter().filter_map(|(role, column)| Some((role, column?.clone()))).collect()
+}
+
+/// Verifies a precondition from the result of its request. For `Classes`, returns the kind of the target.
+pub(crate) fn verify_precondition(
+    fitting: &mut PipelineFitter,
+    fact: FitPrecondition,
+    result: Value,
+) -> Result<Option<TargetKind>, FitError> {
+    let label = format!("{fact:?}").to_lowercase();
+    match fact {
+        FitPrecondition::Key => {
+            let output: CountsOutput = statistics::decode_result(&label, result)?;
+            match output.all.columns.iter().find(|c| c.count > 0) {
+                None => Ok(None),
+                Some(null) => Err(null_key_error(&null.name, null.count, output.all.rows)),
+            }
+        }
+        FitPrecondition::Split => {
+            let seen = statistics::vocabulary(&label, result)?;
+            let column = fitting.split.column().unwrap_or_default();
+            fitting.split.validate_values(statistics::find_column("split", &seen, column)?)?;
+            Ok(None)
+        }
+        FitPrecondition::Classes => {
+            let seen = statistics::vocabulary(&label, result)?;
+            let column = fitting.roles.target.clone().unwrap_or_default();
+            let ty = fitting.type_of(&column).unwrap_or(FeatureType::Text);
+            let seen = statistics::find_column("columns.target", &seen, &column)?;
+            if !fitting.trains && !fitting.multiclass && seen.values.len() > 2 {
+                let classes = seen.values.len();
+                return Err(FitError::Data(format!(
+                    "target `{column}` has {classes} classes, but the feature steps need two; make it binary in `prepare`"
+                )));
+            }
+            target::classes(ty, seen, fitting.roles.positive.as_ref(), fitting.multiclass).map(Some)
+        }
+        FitPrecondition::Numbers => {
+            let output: MomentsOutput = statistics::decode_result(&label, result)?;
+            for (role, column) in numeric_roles(fitting) {
+                verify_numeric_role(fitting, role, &column, &output)?;
+            }
+            Ok(None)
+        }
+    }
+}
+
+fn null_key_error(column: &str, nulls: u64, rows: u64) -> FitError {
+    FitError::Data(format!(
+        "key `{column}` is null in {nulls} of {rows} rows; filter them out in `prepare`, or remove `columns.key`"
+    ))
+}
+
+/// Rejects missing, infinite or out-of-range values in a target, weight or offset column, and warns about a constant
+/// target.
+fn verify_numeric_role(fitting: &mut PipelineFitter, role: &str, column: &str, output: &MomentsOutput) -> Result<(), FitError> {
+    let find_column = |columns: &'_ Vec<ColumnMoments>| columns.iter().find(|c| c.name == column).cloned();
+    let by_split: Vec<(&String, ColumnMoments)> =
+        output.segments.iter().filter_map(|(s, c)| Some((s, find_column(c)?))).collect();
+    let sum = |count: fn(&ColumnMoments) -> u64| by_split.iter().map(|(_, m)| count(m)).sum::<u64>();
+    let (rows, missing, infinite) = (sum(|m| m.rows), sum(|m| m.missing), sum(|m| m.infinite));
+    if missing > 0 && role == "target" {
+        return Err(target::null_error(column, missing, rows));
+    }
+    if missing > 0 {
+        return Err(crate::view::null_role_error(role, column, missing, rows));
+    }
+    if infinite > 0 {
+        let message = format!("{role} `{column}` is infinite in {infinite} of {rows} rows; remove these rows in `prepare`");
+        return Err(FitError::Data(message));
+    }
+    if let Some(transform) = fitting.roles.target_transform.filter(|_| role == "target") {
+        for minimum in by_split.iter().filter_map(|(_, m)| m.min) {
+            target::transform_value(column, transform, minimum)?;
+        }
+    }
+    if role == "weight" && by_split.iter().any(|(_, m)| m.min.is_some_and(|min| min < 0.0)) {
+        return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights must be non-negative")));
+    }
+    let train = by_split.iter().find(|(segment, _)| *segment == DataSplit::Train.name()).map(|(_, m)| m);
+    if role == "target" && train.is_some_and(|m| m.min.is_some() && m.min == m.max) {
+        fitting.warn(format!("target `{column}` is constant in the training rows"));
+    }
+    Ok(())
+}
+
+/// A step's index and its fitted state.
+type IndexedFit = (usize, StepFitResult);
+
+/// Steps that can be fitted in the same pass, because none reads a column that an earlier unfitted step changes.
+pub(crate) struct FitWave<'a> {
+    /// The preceding steps, which are already fitted.
+    fitted: Vec<FittedStep>,
+    /// The index of each step in the wave, and what it has to learn.
+    learns: Vec<(usize, &'a UnfittedStep)>,
+    /// The statistics to compute, each with its deduplicated columns.
+    statistics: Vec<(&'a FeatureStatistic, Vec<&'a String>)>,
+}
+
+impl<'a> FitWave<'a> {
+    /// Returns the next wave, or `None` if every step is fitted.
+    pub(crate) fn next(steps: &'a [PlannedStep]) -> Option<Self> {
+        let first = steps.iter().position(|step| matches!(step.action, StepAction::Fit(_)))?;
+        let mut wave = FitWave { fitted: to_fitted_steps(&steps[..first]), learns: Vec::new(), statistics: Vec::new() };
+        let mut changed = BTreeSet::new();
+        for (at, step) in steps.iter().enumerate().skip(first) {
+            if let StepAction::Fit(learn) = &step.action
+                && !learn.columns.iter().any(|column| changed.contains(column.as_str()))
+            {
+                wave.add_statistic(learn);
+                wave.learns.push((at, learn));
+            }
+            for op in step.action.ops() {
+                changed.extend(op.writes());
+                changed.extend(matches!(op, FeatureOp::Rename(_)).then(|| op.reads()).into_iter().flatten());
+            }
+        }
+        Some(wave)
+    }
+
+    fn add_statistic(&mut self, learn: &'a UnfittedStep) {
+        let at = self.statistics.iter().position(|(statistic, _)| *statistic == &learn.statistic).unwrap_or_else(|| {
+            self.statistics.push((&learn.statistic, Vec::new()));
+            self.statistics.len() - 1
+        });
+        let columns = &mut self.statistics[at].1;
+        let existing: BTreeSet<&String> = columns.iter().copied().collect();
+        let new: Vec<&String> = learn.columns.iter().filter(|column| !existing.contains(column)).collect();
+        columns.extend(new);
+    }
+
+    /// Returns a single request for all statistics of the wave.
+    pub(crate) fn request(&self, fitting: &PipelineFitter) -> FitRequest {
+        let describe = |(_, learn): &(usize, &UnfittedStep)| format!("{} {}", learn.label, abbreviate_names(&learn.columns));
+        let label = format!("fit {}", self.learns.iter().map(describe).collect::<Vec<_>>().join("; "));
+        let source = |statistic: &FeatureStatistic, column: &String| match statistic.reads_text(column) {
+            true => OutputSource::Text(column.clone()),
+            false => OutputSource::Number(column.clone()),
+        };
+        let outputs = self.statistics.iter().flat_map(|(statistic, columns)| {
+            columns.iter().map(|column| EncodedOutput { name: (*column).clone(), source: source(statistic, column) })
+        });
+        let (steps, split, held_out) = (self.fitted.clone(), fitting.split.clone(), fitting.held_out);
+        let mut view =
+            EncodingSpec { steps, split, held_out, outputs: outputs.collect(), ..EncodingSpec::new(fitting.inputs.clone()) };
+        if self.statistics.iter().any(|(statistic, _)| statistic.reads_target()) {
+            (view.target, view.weight) = (fitting.target.clone(), fitting.roles.weight.clone());
+            view.target_transform = fitting.roles.target_transform;
+            // Target encoders assign their folds by group, unless the folds are time periods.
+            let has_random_folds = self
+                .statistics
+                .iter()
+                .any(|(statistic, _)| matches!(statistic, FeatureStatistic::Targets { cuts, .. } if cuts.is_empty()));
+            let group = fitting.roles.split_group().filter(|_| has_random_folds);
+            view.row_ids = group.map_or(RowIds::OfRows, |group| RowIds::OfGroups(group.to_owned()));
+        }
+        let (name, params) = match self.statistics.as_slice() {
+            [(statistic, _)] => statistic.program(),
+            several => (shared_scan::NAME, shared_scan::params(several.iter().map(|(s, columns)| (s.program(), columns.len())))),
+        };
+        let program = ProgramSpec { name: name.into(), params, schema: view.schema() };
+        FitRequest { label, view, program }
+    }
+
+    /// Fits each step of the wave from the computed statistics.
+    pub(crate) fn fit(&self, steps: &[PlannedStep], result: Value) -> Result<Vec<IndexedFit>, FitError> {
+        let results: Vec<Value> = match self.statistics.len() {
+            1 => vec![result],
+            _ => statistics::decode_result("steps", result)?,
+        };
+        let mut all = Vec::new();
+        for (at, learn) in &self.learns {
+            let asked = self.statistics.iter().position(|(statistic, _)| *statistic == &learn.statistic);
+            let result = asked.and_then(|asked| results.get(asked)).cloned().unwrap_or_default();
+            all.push((*at, learn.fit(&steps[*at].path, result)?));
+        }
+        Ok(all)
+    }
+}
+
+/// Converts planned steps to the form stored in a pipeline. Steps that are not fitted yet have placeholder constants.
+pub(crate) fn to_fitted_steps(steps: &[PlannedStep]) -> Vec<FittedStep> {
+    let convert =
+        |step: &PlannedStep| FittedStep { id: step.id.clone(), place: step.path.clone(), ops: step.action.ops().to_vec() };
+    steps.iter().map(convert).collect()
+}
+
+/// Formats the first three names, followed by the number of remaining ones.
+fn abbreviate_names(names: &[String]) -> String {
+    let shown = names.iter().take(3).cloned().collect::<Vec<_>>().join(", ");
+    if names.len() > 3 { format!("{shown} and {} more", names.len() - 3) } else { shown }
+}
+
+/// See [`crate::pipeline::profile_warnings`].
+pub(crate) fn profile_warnings(inputs: &BTreeMap<String, FeatureType>, profile: &Value) -> Result<Vec<String>, FitError> {
+    let output: MomentsOutput = statistics::decode_result("profile", profile.clone())?;
+    let mut by_column = BTreeMap::<&str, Vec<&ColumnMoments>>::new();
+    for moments in output.segments.values().flatten() {
+        by_column.entry(moments.name.as_str()).or_default().push(moments);
+    }
+    let mut out = Vec::new();
+    for m in output.segments.get(DataSplit::Train.name()).into_iter().flatten() {
+        let Some(ty) = inputs.get(&m.name).filter(|ty| ty.is_integer()) else { continue };
+        let (Some(min), Some(max)) = (m.min, m.max) else { continue };
+        if min < -MAX_EXACT_INTEGER || max > MAX_EXACT_INTEGER {
+            out.push(format!(
+                "column `{}` ({}) contains integers beyond 2^53, which lose precision as a feature",
+                m.name,
+                ty.name()
+            ));
+        } else if looks_like_row_number(&by_column[m.name.as_str()]) {
+            out.push(format!(
+                "feature `{}` looks like a row number (unique consecutive integers); list it in columns.key or \
+                 columns.ignore if it is an identifier",
+                m.name
+            ));
+        }
+    }
+    Ok(out)
+}
+
+/// Returns whether a column's moments match a permutation of `n` consecutive integers: range `n - 1` and variance
+/// `(n² - 1) / 12`.
+fn looks_like_row_number(parts: &[&ColumnMoments]) -> bool {
+    let rows: u64 = parts.iter().map(|m| m.rows).sum();
+    let n = rows as f64;
+    let low = parts.iter().filter_map(|m| m.min).fold(f64::INFINITY, f64::min);
+    let high = parts.iter().filter_map(|m| m.max).fold(f64::NEG_INFINITY, f64::max);
+    let mean = parts.iter().filter_map(|m| Some(m.mean? * m.rows as f64)).sum::<f64>() / n;
+    let spread = |m: &ColumnMoments| Some(m.m2? + m.rows as f64 * (m.mean? - mean) * (m.mean? - mean));
+    let variance = parts.iter().filter_map(|m| spread(m)).sum::<f64>() / n;
+    let expected = (n * n - 1.0) / 12.0;
+    rows > 20 && parts.iter().all(|m| m.missing == 0) && high - low == n - 1.0 && (variance - expected).abs() <= expected * 1e-9
+}

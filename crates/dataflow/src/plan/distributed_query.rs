@@ -1,0 +1,202 @@
+//! Planning of `prepare` queries that run on the distributed query engine, such as joins and aggregates.
+//!
+//! The query is validated down to a DataFusion physical plan before anything runs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, col};
+use datafusion::physical_plan::execute_stream;
+use datafusion::prelude::SessionContext;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use sheaf_formats::batches;
+use sheaf_formats::source::{DatasetSource, QueryTable, StoredView};
+use sheaf_formats::table::{self, OpenTable};
+use sheaf_job::{Job, JobError, JobParam};
+use sheaf_sql::deadline;
+use sheaf_sql::open_table;
+use sheaf_sql::session::create_session;
+use sheaf_sql::sql::{self, PlannedQuery, QueryShape, SqlTable, bundles};
+use sheaf_sql::{physical, scan};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::{DatasetPlan, RequiredPass, SingleTaskPlan, check_key, column_specs, shard_rows, warnings, warnings_of_tables};
+use crate::dataset::{Dataset, FORMAT};
+use crate::{ranking_groups, sink};
+
+/// The SQL text of a query, with its parameters and timestamp. The tables are stored in the dataset.
+#[derive(Debug)]
+pub struct DistributedQuery {
+    pub(super) text: String,
+    pub(super) path: String,
+    pub(super) params: BTreeMap<String, JobParam>,
+    pub(super) now_ns: i64,
+    pub(super) single_task: Option<SingleTaskPlan>,
+}
+
+impl DistributedQuery {
+    /// Returns the single-task plan, if the query is small enough.
+    pub fn single_task(&self) -> Option<&SingleTaskPlan> {
+        self.single_task.as_ref()
+    }
+
+    /// Plans the query in `session` over the dataset's pinned tables. The output has the prepared column types.
+    #[inline(never)]
+    pub fn plan<'a>(
+        &'a self,
+        session: &'a SessionContext,
+        stores: &'a StoreRegistry,
+        dataset: &'a Dataset,
+    ) -> BoxFuture<'a, Result<LogicalPlan, DataError>> {
+        Box::pin(async move {
+            let DatasetSource::Query(tables) = &dataset.source else {
+                return Err(DataError::internal("prepare", "the dataset is not a query"));
+            };
+            let mut open = Vec::with_capacity(tables.len());
+            for table in tables {
+                open.push((table.name.clone(), open_table::open_pinned(stores, table).await?));
+            }
+            self.plan_over_tables(session, stores, &open, &dataset.views).await.map(|(plan, _)| plan)
+        })
+    }
+
+    async fn plan_over_tables(
+        &self,
+        session: &SessionContext,
+        stores: &StoreRegistry,
+        tables: &[(String, OpenTable)],
+        views: &[StoredView],
+    ) -> Result<(LogicalPlan, SchemaRef), DataError> {
+        let shape = |(name, open): &(String, OpenTable)| -> Result<SqlTable, DataError> {
+            let provider = Some(scan::table_provider(stores, name, open)?);
+            Ok(SqlTable { name: name.clone(), schema: table::planning_schema(&open.columns), provider })
+        };
+        let shapes = tables.iter().map(shape).collect::<Result<Vec<_>, _>>()?;
+        let views = sql::to_sql_views(views);
+        let query = sql::plan(session, &shapes, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
+        let plan = query.without_ordering(&self.path).plan;
+        let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
+        if schema.fields().is_empty() {
+            return Err(JobError::at(&self.path, "the query returns no columns").into());
+        }
+        Ok((self.cast_to_prepared(plan, &schema)?, schema))
+    }
+
+    /// Adds a projection that casts each column to its prepared type and drops its table qualifier.
+    fn cast_to_prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
+        let failed = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
+        let input_schema = Arc::clone(plan.schema());
+        if bundles::has_bundles(input_schema.as_arrow()) {
+            return bundles::expand(plan, true).map_err(failed);
+        }
+        // Skip a no-op projection for wide tables, where it is slow to plan.
+        let has_prepared_types =
+            input_schema.fields().iter().zip(schema.fields()).all(|(own, to)| own.data_type() == to.data_type());
+        if has_prepared_types && input_schema.fields().len() >= sheaf_formats::types::WIDE_COLUMNS {
+            return Ok(plan);
+        }
+        let columns = input_schema.columns().into_iter().zip(schema.fields()).map(|(column, field)| {
+            let name = column.name.clone();
+            Ok(datafusion::logical_expr::ExprSchemable::cast_to(col(column), field.data_type(), &input_schema)?.alias(name))
+        });
+        let columns = columns.collect::<Result<Vec<_>, datafusion::common::DataFusionError>>().map_err(failed)?;
+        LogicalPlanBuilder::from(plan).project(columns).and_then(LogicalPlanBuilder::build).map_err(failed)
+    }
+}
+
+impl DatasetPlan {
+    /// Runs the query in this process and materializes its rows under `area`, as the distributed query engine would on
+    /// a cluster.
+    pub async fn materialize_locally(&self, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
+        let general = self.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+        let session = create_session(stores, general.now_ns);
+        let failed = |e| crate::query::failure(&e);
+        let logical = general.plan(&session, stores, &self.dataset).await?;
+        let plan = session.state().create_physical_plan(&logical).await.map_err(failed)?;
+        let rows = execute_stream(physical::substitute_operators(plan).map_err(failed)?, session.task_ctx()).map_err(failed)?;
+        sink::materialize_rows(&self.dataset, stores, area, rows.map_err(|e| crate::query::failure(&e))).await
+    }
+}
+
+/// Validates a query down to its physical plan, and returns the plan of its dataset.
+pub(super) async fn plan(
+    job: &Job,
+    stores: &StoreRegistry,
+    open: Vec<(String, OpenTable)>,
+    views: Vec<StoredView>,
+    general: DistributedQuery,
+    query: &PlannedQuery,
+) -> Result<DatasetPlan, DataError> {
+    let session = create_session(stores, general.now_ns);
+    // Match the workers' configuration, since they may receive this plan: all strings are `Utf8`.
+    session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
+    session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;
+    let (logical, schema) = general.plan_over_tables(&session, stores, &open, &views).await?;
+    check_key(job, &schema)?;
+    ranking_groups::check_column(job, &schema)?;
+    let failed = |e| DataError::Job(JobError::at(&general.path, sql::message(&e)));
+    let state = session.state();
+    let optimized = deadline::optimize(&session, &logical).map_err(failed)?;
+    let operators = state.query_planner().create_physical_plan(&optimized, &state).await.map_err(failed)?;
+    let table_warnings = [warnings_of_tables(&open, query), sql::history::zone_warnings(job, &open)?].concat();
+    let rows = match &query.shape {
+        QueryShape::RowWise { table, .. } => open.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows()),
+        QueryShape::General => 0,
+    };
+    let tables = query_tables(open, |name| query.tables.contains(name));
+    let explain = explain(&tables, &optimized);
+    let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
+    let single_task = SingleTaskPlan::try_new(&optimized, operators, bytes).map_err(failed)?;
+    let params = general.params.iter().filter(|(name, _)| query.params.contains(*name));
+    let dataset = Dataset {
+        format: FORMAT,
+        table: "prepared".to_owned(),
+        source: DatasetSource::Query(tables),
+        files: Vec::new(),
+        table_columns: Vec::new(),
+        sql: Some(general.text.clone()),
+        views,
+        params: params.map(|(name, value)| (name.clone(), value.clone())).collect(),
+        now_ns: query.uses_now.then_some(general.now_ns),
+        columns: column_specs(&schema),
+        key: job.columns.key.clone(),
+        query: job.columns.query.clone(),
+        shard_rows: shard_rows(job, &schema)?,
+        counted: true,
+        units: Vec::new(),
+        origin: None,
+    };
+    let warnings =
+        [table_warnings, query.warnings.clone(), warnings(job, query, dataset.key.is_empty(), RequiredPass::Query)].concat();
+    let (now_ns, general) = (general.now_ns, Some(Arc::new(DistributedQuery { single_task, ..general })));
+    Ok(DatasetPlan { schema, dataset, rows, needs: RequiredPass::Query, explain, warnings, now_ns, general })
+}
+
+/// Converts the open tables selected by `is_read` to their form in a dataset descriptor.
+pub(super) fn query_tables(open: Vec<(String, OpenTable)>, is_read: impl Fn(&String) -> bool) -> Vec<QueryTable> {
+    open.into_iter().filter(|(name, _)| is_read(name)).map(|(name, table)| query_table(name, table)).collect()
+}
+
+fn query_table(name: String, table: OpenTable) -> QueryTable {
+    let (surveyed, stated) = (table.survey_result(), table.log_partitions());
+    let (csv, format) = match table.source {
+        DatasetSource::Csv(options) => (Some(options), None),
+        DatasetSource::Rows(format) => (None, Some(format)),
+        DatasetSource::Parquet | DatasetSource::Sink | DatasetSource::Query(_) => (None, None),
+    };
+    QueryTable { name, csv, format, surveyed, stated, files: table.files, columns: table.columns }
+}
+
+fn explain(tables: &[QueryTable], plan: &LogicalPlan) -> String {
+    let mut text = String::new();
+    for table in tables {
+        let bytes: u64 = table.files.iter().map(|f| f.size).sum();
+        text.push_str(&format!("table {}: {} files, {bytes} bytes\n", table.name, table.files.len()));
+    }
+    text.push_str("materialized: the query engine computes the rows, and they are written once in canonical order\n");
+    text.push_str(&plan.display_indent().to_string());
+    text
+}

@@ -1,0 +1,152 @@
+//! Ranking groups (queries) for learning to rank.
+//!
+//! A group is identified by the hash of the query ID column. Its rows are contiguous in the materialized order and
+//! never span shards.
+
+use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, SchemaRef};
+use sheaf_formats::rowid::RowValues;
+use sheaf_job::{Job, JobError};
+use sheaf_learn::hash::ValueHasher;
+use sheaf_learn::shard::DataSplit;
+use sheaf_storage::error::DataError;
+
+use crate::features::FeatureType;
+use crate::features::FitError;
+use crate::features::canonical_string::for_each_string;
+use crate::features::column_types::type_name;
+
+/// Maximum number of rows in a group, as in LightGBM. Gradients are computed over pairs of rows.
+pub const MAX_GROUP_ROWS: usize = 10_000;
+
+const PATH: &str = "columns.query";
+
+/// Checks that the job's query ID column, if any, exists and has a string or integer type.
+pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {
+    let Some(query) = &job.columns.query else { return Ok(()) };
+    let Ok(field) = schema.field_with_name(query) else {
+        let names: Vec<_> = schema.fields().iter().map(|f| f.name().as_str()).collect();
+        let error = JobError::at(PATH, format!("column `{query}` is not in the prepared rows"));
+        return Err(error.hint(format!("prepared columns: {}", names.join(", "))));
+    };
+    match field.data_type() {
+        DataType::Utf8 => Ok(()),
+        integer if integer.is_integer() => Ok(()),
+        other => {
+            let message = format!("column `{query}` is {}; a query ID must be a string or an integer", type_name(other));
+            Err(JobError::at(PATH, message).hint("cast it in `prepare`"))
+        }
+    }
+}
+
+/// Returns the group ID of each row, which is the hash of its value in `column`.
+pub(crate) fn group_ids(column: &ArrayRef) -> Result<Vec<u128>, DataError> {
+    let (values, mut hasher) = (RowValues::new([column])?, ValueHasher::new());
+    Ok((0..column.len()).map(|row| values.hash(&mut hasher, row)).collect())
+}
+
+/// Returns the group ID of each row of `batch`, from the column named `query`.
+pub(crate) fn batch_group_ids(batch: &RecordBatch, query: &str) -> Result<Vec<u128>, DataError> {
+    let column = batch.column_by_name(query);
+    group_ids(column.ok_or_else(|| DataError::internal(PATH, format!("prepared rows have no column `{query}`")))?)
+}
+
+/// Rejects rows without a query and queries with too many rows.
+///
+/// The rows are sorted by `ids`, and rows without a query share one id. The first query has `earlier_rows` more rows than the
+/// batch holds.
+pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier_rows: usize) -> Result<(), DataError> {
+    let Some(column) = batch.column_by_name(query) else { return Ok(()) };
+    let mut first = 0;
+    for length in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
+        let rows = if first == 0 { length + earlier_rows } else { length };
+        if column.is_null(first) {
+            let message = format!("{rows} rows have no query ID: `{query}` is null; remove them in `prepare`");
+            return Err(DataError::input(PATH, message));
+        }
+        if rows > MAX_GROUP_ROWS {
+            let name = format_value(column, first);
+            let message = format!(
+                "query `{name}` of `{query}` has {rows} rows, more than {MAX_GROUP_ROWS}; keep only its most relevant \
+                     rows in `prepare`"
+            );
+            return Err(DataError::input(PATH, message));
+        }
+        first += length;
+    }
+    Ok(())
+}
+
+/// Numbers the groups of a shard from 0, and returns the number of each row's group. Rows of a group must be
+/// contiguous.
+pub(crate) fn group_numbers(ids: &[u128]) -> Vec<u32> {
+    let queries = (0..).zip(ids.chunk_by(|a, b| a == b));
+    queries.flat_map(|(number, rows)| std::iter::repeat_n(number, rows.len())).collect()
+}
+
+/// Returns an error if a group has rows in more than one split.
+pub(crate) fn check_groups_not_split(
+    name: &str,
+    column: &ArrayRef,
+    numbers: &[u32],
+    segments: &[DataSplit],
+) -> Result<(), FitError> {
+    let cut = numbers.windows(2).zip(segments.windows(2)).position(|(n, s)| n[0] == n[1] && s[0] != s[1]);
+    let Some(row) = cut else { return Ok(()) };
+    let (query, here, there) = (format_value(column, row), segments[row].name(), segments[row + 1].name());
+    Err(FitError::Data(format!(
+        "query `{query}` of `{name}` has rows in {here} and in {there}, but all rows of a query must be in the same \
+         split; derive the split column from the query ID alone, or split by: random"
+    )))
+}
+
+/// Formats the value of a row as a string.
+fn format_value(column: &ArrayRef, row: usize) -> String {
+    let mut text = String::new();
+    if let Some(ty) = FeatureType::from_arrow(column.data_type()) {
+        for_each_string(&column.slice(row, 1), ty, |_, value| text = value.unwrap_or_default().into_owned());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Arc;
+
+    use arrow::array::{Int64Array, StringArray};
+
+    use super::*;
+
+    #[test]
+    fn queries_are_numbered_in_order() {
+        let ids = [7, 7, 7, 1, 1, 9, 9, 9, 9, 9, 9, 4];
+        assert_eq!(group_numbers(&ids), [0, 0, 0, 1, 1, 2, 2, 2, 2, 2, 2, 3]);
+    }
+
+    #[test]
+    fn null_and_oversized_groups_are_rejected() {
+        let batch = |values: Vec<Option<i64>>| {
+            let column: ArrayRef = Arc::new(Int64Array::from(values));
+            RecordBatch::try_from_iter_with_nullable([("q", column, true)]).unwrap()
+        };
+        let check =
+            |batch: RecordBatch| check_rows(&batch, "q", &batch_group_ids(&batch, "q").unwrap(), 0).map_err(|e| e.to_string());
+        assert_eq!(check(batch(vec![Some(1), Some(1), Some(2)])), Ok(()));
+        let nulls = check(batch(vec![None, None, Some(2)])).unwrap_err();
+        assert!(nulls.starts_with("columns.query: 2 rows have no query"), "{nulls}");
+        let mut long = vec![Some(1)];
+        long.extend(vec![Some(42); MAX_GROUP_ROWS + 1]);
+        let long = check(batch(long)).unwrap_err();
+        assert!(long.starts_with("columns.query: query `42` of `q` has 10001 rows, more than 10000"), "{long}");
+    }
+
+    #[test]
+    fn group_in_two_splits_is_rejected() {
+        use DataSplit::{Test, Train};
+        let column: ArrayRef = Arc::new(StringArray::from(vec!["a", "a", "b", "b"]));
+        assert!(check_groups_not_split("q", &column, &[0, 0, 1, 1], &[Train, Train, Test, Test]).is_ok());
+        let error = check_groups_not_split("q", &column, &[0, 0, 1, 1], &[Train, Train, Train, Test]).unwrap_err().to_string();
+        assert!(error.starts_with("query `b` of `q` has rows in train and in test"), "{error}");
+    }
+}

@@ -1,0 +1,251 @@
+//! Streaming scoring: scores Arrow batches one at a time and in order, without creating a dataset.
+
+mod input_columns;
+mod lineage;
+mod whole_table;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arrow::array::{Array, RecordBatch, UInt32Array};
+use arrow::compute::{concat_batches, take_arrays};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::DataFusionError;
+use datafusion::prelude::SessionContext;
+use sheaf_formats::batches::prepared_schema;
+use sheaf_formats::convert::default_parse_options;
+use sheaf_formats::types;
+use sheaf_job::{CsvOptions, Job, JobError};
+use sheaf_learn::drift::DriftCounts;
+use sheaf_sql::rowwise::RowwiseQuery;
+use sheaf_sql::sql::scoring::{self, JobQuery};
+use sheaf_sql::sql::{self, QueryShape, SqlTable, bundles};
+use sheaf_storage::error::DataError;
+
+pub use self::input_columns::flatten_structs;
+use self::input_columns::{InputColumns, flat_schema, sql_type};
+pub use self::whole_table::WholeTable;
+use super::{CompiledScorer, ScorerSpec, pipeline_features};
+use crate::features::FitError;
+
+/// Scores Arrow batches that come from another program. It can be shared between threads.
+pub struct StreamingScorer {
+    scorer: CompiledScorer,
+    input: InputColumns,
+    /// The row-wise `prepare` query, if the input is raw table rows instead of prepared rows.
+    prepare: Option<RowwiseQuery>,
+    required_columns: Vec<String>,
+    read_columns: Vec<String>,
+    tally: Option<Arc<Mutex<DriftCounts>>>,
+}
+
+impl StreamingScorer {
+    /// Plans the scoring of prepared rows. Key columns are written if the rows have them. `parse_options` specifies how
+    /// numbers and dates are parsed from string columns.
+    ///
+    /// # Errors
+    /// Returns an error if a column is missing or has an unsupported type.
+    pub fn for_prepared_rows(
+        scorer: &ScorerSpec,
+        rows: &Schema,
+        parse_options: &CsvOptions,
+        session: &SessionContext,
+    ) -> Result<Self, FitError> {
+        let rows = flat_schema(rows)?;
+        let scorer = restrict_to_columns(scorer, &rows);
+        let inputs = scorer.inputs();
+        let features = pipeline_features(&scorer.pipeline);
+        let trained: HashMap<&String, DataType> =
+            features.iter().filter_map(|(name, kind)| Some((name, types::parse(kind)?))).collect();
+        let present: HashSet<&String> = rows.fields().iter().map(|field| field.name()).collect();
+        // If an input is missing, the scorer sees all columns, so that its error can list them.
+        let read = if inputs.iter().all(|name| present.contains(name)) { inputs.iter().collect() } else { present };
+        let typed =
+            rows.fields().iter().enumerate().filter(|(_, field)| read.contains(field.name())).filter_map(|(at, field)| {
+                let kind = trained.get(field.name()).cloned().or_else(|| sql_type(field, None))?;
+                Some((at, Field::new(field.name(), kind, true)))
+            });
+        let (positions, fields): (Vec<usize>, Vec<Field>) = typed.unzip();
+        let input = InputColumns {
+            positions,
+            schema: prepared_schema(&Schema::new(fields), "input")?,
+            parse_options: parse_options.clone(),
+        };
+        let compiled = scorer.compile(Arc::clone(&input.schema), session)?;
+        Ok(Self {
+            scorer: compiled,
+            input,
+            prepare: None,
+            required_columns: feature_inputs(&scorer),
+            read_columns: inputs,
+            tally: None,
+        })
+    }
+
+    /// Plans the scoring of rows of a job's only table, through the job's query. `now_ns` is the job's timestamp.
+    ///
+    /// # Errors
+    /// Returns an error if the query reads several tables or is not row-wise, or if a column is missing or has an
+    /// unsupported type.
+    pub async fn for_table(
+        scorer: &ScorerSpec,
+        job: &Job,
+        rows: &Schema,
+        session: &SessionContext,
+        now_ns: i64,
+    ) -> Result<Self, FitError> {
+        let PlannedTable { all, query, path } = plan_table(job, rows, session, now_ns).await?;
+        if query.shape == QueryShape::General {
+            return Err(not_row_wise_error(job));
+        }
+        let compile = |wanted: Option<&[String]>| {
+            RowwiseQuery::compile(session, &query.plan, wanted, &path).map_err(|error| match error {
+                DataError::Job(error) => FitError::Job(error),
+                other => FitError::Data(other.to_string()),
+            })
+        };
+        let outputs = bundles::flat_schema(query.plan.schema().as_arrow());
+        let scorer = restrict_to_columns(scorer, &outputs);
+        let present = types::index_by_name(&outputs);
+        let inputs = scorer.inputs();
+        // If an input is missing, the scorer sees all columns, so that its error can list them.
+        let prepare = compile(inputs.iter().all(|name| present.contains_key(name.as_str())).then_some(&inputs[..]))?;
+        let fields: Vec<Field> = prepare.source.iter().map(|at| all.field(*at).clone()).collect();
+        if let Some(field) = fields.iter().find(|field| field.data_type().is_null()) {
+            let message = format!("column `{}` has a type that is not supported", field.name());
+            return Err(JobError::at(path, message).hint("cast it to a number, text, boolean, date or timestamp").into());
+        }
+        let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
+        let sources = |query: &RowwiseQuery| {
+            let positions: BTreeSet<usize> = query.source.iter().copied().collect();
+            positions.into_iter().map(|at| all.field(at).name().clone()).collect()
+        };
+        let (needs, reads) = (sources(&compile(Some(&feature_inputs(&scorer)))?), sources(&prepare));
+        let input = InputColumns {
+            positions: prepare.source.clone(),
+            schema: Arc::new(Schema::new(fields)),
+            parse_options: default_parse_options(),
+        };
+        Ok(Self { scorer: compiled, input, prepare: Some(prepare), required_columns: needs, read_columns: reads, tally: None })
+    }
+
+    /// Adds the scored rows to the drift counts in `tally`.
+    #[must_use]
+    pub fn with_tally(self, tally: Option<Arc<Mutex<DriftCounts>>>) -> Self {
+        Self { tally, ..self }
+    }
+
+    /// Returns the input columns that the predictions depend on.
+    pub fn required_columns(&self) -> &[String] {
+        &self.required_columns
+    }
+
+    /// Returns all input columns that are read: the required ones, plus those copied to the output or used for
+    /// monitoring slices.
+    pub fn read_columns(&self) -> &[String] {
+        &self.read_columns
+    }
+
+    /// Returns the output schema, as described for [`CompiledScorer::schema`]. All columns are nullable if a query may
+    /// drop rows.
+    pub fn schema(&self) -> SchemaRef {
+        if self.prepare.is_some() { nullable(&self.scorer.schema()) } else { self.scorer.schema() }
+    }
+
+    /// Returns one output row for each input row, in order. Rows that the query drops get nulls.
+    ///
+    /// # Errors
+    /// Returns an error if a value cannot be converted to the type that its column had in training.
+    pub fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let input = self.input.read(rows)?;
+        let Some(prepare) = &self.prepare else { return self.score_prepared(&input) };
+        let prepared = prepare.evaluate(input.columns().to_vec(), input.num_rows()).map_err(|e| read_error(&e))?;
+        let scored = self.score_prepared(&prepared.batch)?;
+        if prepared.source_rows.len() == rows.num_rows() {
+            return scored.with_schema(self.schema()).map_err(|e| read_error(&e.into()));
+        }
+        let mut positions = vec![None; rows.num_rows()];
+        (0..).zip(prepared.source_rows.values()).for_each(|(at, kept)| positions[*kept as usize] = Some(at));
+        take_rows(&scored, &UInt32Array::from(positions))
+    }
+
+    fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let scored = self.score_in_batches(rows)?;
+        if let Some(tally) = &self.tally {
+            self.scorer.count(rows, &scored, &mut tally.lock().unwrap_or_else(PoisonError::into_inner))?;
+        }
+        Ok(scored)
+    }
+
+    fn score_in_batches(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let max_rows = self.scorer.batch_rows();
+        if rows.num_rows() <= max_rows {
+            return self.scorer.score(rows);
+        }
+        let pieces = (0..rows.num_rows()).step_by(max_rows).map(|at| rows.slice(at, max_rows.min(rows.num_rows() - at)));
+        let scored = pieces.map(|piece| self.scorer.score(&piece)).collect::<Result<Vec<_>, _>>()?;
+        concat_batches(&self.scorer.schema(), &scored).map_err(|e| read_error(&e.into()))
+    }
+}
+
+/// The query of a job, planned over the columns of its one table.
+struct PlannedTable {
+    /// The columns of the table, as the query reads them.
+    all: SchemaRef,
+    query: sql::PlannedQuery,
+    /// The location of the query in the job file.
+    path: String,
+}
+
+async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
+    let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
+    let [table] = tables[..] else { return Err(not_row_wise_error(job)) };
+    // A column of an unsupported type is null to the planner. It is an error only if the model depends on it.
+    let field = |field: &Arc<Field>| {
+        let trained = table.types.get(field.name()).and_then(|kind| types::parse(kind));
+        Field::new(field.name(), sql_type(field, trained).unwrap_or(DataType::Null), true)
+    };
+    let all = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
+    let shapes = [SqlTable { name: table.name.clone(), schema: Arc::clone(&all), provider: None }];
+    let mut adapted = JobQuery::new(job)?;
+    // Ignore the warnings, which apply only to JSON files.
+    scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
+    let JobQuery { path, text, views } = adapted;
+    let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
+    Ok(PlannedTable { all, query, path })
+}
+
+/// Returns the scored rows at some positions. A null position gives a row of nulls.
+fn take_rows(scored: &RecordBatch, positions: &dyn Array) -> Result<RecordBatch, FitError> {
+    let columns = take_arrays(scored.columns(), positions, None);
+    columns.and_then(|columns| RecordBatch::try_new(nullable(scored.schema_ref()), columns)).map_err(|e| read_error(&e.into()))
+}
+
+fn nullable(schema: &Schema) -> SchemaRef {
+    Arc::new(Schema::new(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
+}
+
+/// Returns the prepared columns that the features are computed from.
+fn feature_inputs(scorer: &ScorerSpec) -> Vec<String> {
+    crate::view::EncodingSpec::scoring(&scorer.pipeline).inputs()
+}
+
+/// Restricts the scorer's key and monitoring slice columns to those present in `rows`.
+fn restrict_to_columns(scorer: &ScorerSpec, rows: &Schema) -> ScorerSpec {
+    let exists = |name: &&String| rows.column_with_name(name).is_some();
+    ScorerSpec { key: scorer.key.iter().filter(exists).cloned().collect(), ..scorer.clone() }
+        .with_monitoring(scorer.watch.clone(), rows)
+}
+
+fn not_row_wise_error(job: &Job) -> FitError {
+    let names: Vec<&str> = job.tables.iter().filter(|t| t.sql.is_none()).map(|t| t.name.as_str()).collect();
+    let message = format!(
+        "the model's query over {} cannot be evaluated row by row, so rows cannot be scored as a stream",
+        names.join(", ")
+    );
+    JobError::at("prepare", message).hint("score files instead: sheaf predict MODEL --table NAME=PATH --to DIR").into()
+}
+
+fn read_error(error: &DataFusionError) -> FitError {
+    FitError::Data(format!("the rows cannot be read: {}", error.strip_backtrace()))
+}

@@ -1,0 +1,89 @@
+//! Selects the columns of incoming Arrow batches and converts them to the types that a model or its query reads.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
+use arrow::compute::{is_null, nullif};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use sheaf_formats::convert::convert;
+use sheaf_formats::{batches, types};
+use sheaf_job::CsvOptions;
+
+use super::read_error;
+use crate::features::FitError;
+
+/// The columns that are read from each batch.
+pub(super) struct InputColumns {
+    /// The position of each column in a [flattened](flatten_structs) batch.
+    pub positions: Vec<usize>,
+    /// The names of the columns and the types that they are converted to.
+    pub schema: SchemaRef,
+    /// The options for parsing values from strings.
+    pub parse_options: CsvOptions,
+}
+
+impl InputColumns {
+    /// Returns the converted columns of a batch.
+    ///
+    /// # Errors
+    /// A value does not fit the type of its column.
+    pub fn read(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+        let rows = flatten_structs(rows)?;
+        let column = |(at, field): (&usize, &Arc<Field>)| {
+            convert(field.name(), rows.column(*at), field.data_type(), &self.parse_options)
+                .map_err(|e| FitError::Data(e.to_string()))
+        };
+        let columns = self.positions.iter().zip(self.schema.fields()).map(column).collect::<Result<_, _>>()?;
+        batches::new_batch(&self.schema, columns, rows.num_rows()).map_err(|e| read_error(&e))
+    }
+}
+
+/// Returns the type that SQL would see if the column came from a file, or `None` if it is not supported. A column of the
+/// type null, as pandas gives for a column of `None`, has the type `trained`.
+pub(super) fn sql_type(field: &Field, trained: Option<DataType>) -> Option<DataType> {
+    match field.data_type() {
+        DataType::Null => trained.or(Some(DataType::Float64)),
+        DataType::Dictionary(_, values) if values.is_null() => trained.or(Some(DataType::Float64)),
+        _ => types::parse(&types::field_type_name(field)).or(trained),
+    }
+}
+
+/// Returns the schema of [flattened](flatten_structs) batches.
+pub(super) fn flat_schema(rows: &Schema) -> Result<SchemaRef, FitError> {
+    Ok(flatten_structs(&RecordBatch::new_empty(Arc::new(rows.clone())))?.schema())
+}
+
+/// Replaces each struct column by its fields, named as the JSON reader names them: `user.age` becomes `user_age`.
+/// Spark ML vectors stay as they are.
+///
+/// # Errors
+/// Arrow cannot build the batch.
+pub fn flatten_structs(rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+    fn push(field: Field, array: ArrayRef, flat: &mut (Vec<Field>, Vec<ArrayRef>)) -> Result<(), ArrowError> {
+        let Some(records) = array.as_struct_opt().filter(|_| types::field_type_name(&field) != types::VECTOR) else {
+            flat.0.push(field);
+            flat.1.push(array);
+            return Ok(());
+        };
+        for (child, values) in records.fields().iter().zip(records.columns()) {
+            let has_gaps = records.null_count() > 0 && !values.data_type().is_null();
+            let values = if has_gaps { nullif(values, &is_null(records)?)? } else { Arc::clone(values) };
+            push(Field::new(format!("{}_{}", field.name(), child.name()), child.data_type().clone(), true), values, flat)?;
+        }
+        Ok(())
+    }
+
+    if rows.columns().iter().all(|column| column.as_struct_opt().is_none()) {
+        return Ok(rows.clone());
+    }
+    let flatten = || {
+        let mut flat = (Vec::new(), Vec::new());
+        for (field, array) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+            push(field.as_ref().clone(), Arc::clone(array), &mut flat)?;
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+        RecordBatch::try_new_with_options(Arc::new(Schema::new(flat.0)), flat.1, &options)
+    };
+    flatten().map_err(|e| read_error(&e.into()))
+}

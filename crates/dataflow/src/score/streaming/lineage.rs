@@ -1,0 +1,199 @@
+//! Row lineage: runs a query over one in-memory table and finds the input row that each output row belongs to.
+//!
+//! Window functions, joins and aggregates return rows in any order, and a query need not select a key. Every scan of the
+//! table therefore gets a row number column, which is carried through the plan. The columns are added after the SQL has been
+//! planned, so `*`, `DISTINCT` and `NATURAL JOIN` keep their meaning.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow::compute::{concat_batches, take};
+use arrow::datatypes::{DataType, Field, Schema, UInt64Type};
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, DFSchema, Result, ScalarValue};
+use datafusion::datasource::{MemTable, provider_as_source};
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union, lit, when,
+};
+use datafusion::physical_plan::collect;
+use datafusion::prelude::SessionContext;
+use futures::future::BoxFuture;
+use sheaf_sql::functions::min_max_total_order;
+use sheaf_sql::physical;
+use sheaf_sql::sql::bundles;
+
+/// Prefix of the names of row number columns.
+const PREFIX: &str = "__sheaf_input_row_";
+
+/// The result of a query, with the origin of its rows.
+pub(super) struct TracedRows {
+    /// The rows of the query, in any order.
+    pub(super) rows: RecordBatch,
+    /// For each input row, the position of its output row, or null if the query dropped it. `None` if the output rows cannot be
+    /// matched one to one with input rows.
+    pub(super) positions: Option<UInt64Array>,
+}
+
+/// Runs a plan whose scans all read `input`.
+#[inline(never)]
+pub(super) fn run_traced<'a>(
+    session: &'a SessionContext,
+    plan: LogicalPlan,
+    input: &'a RecordBatch,
+) -> BoxFuture<'a, Result<TracedRows>> {
+    Box::pin(async move {
+        let scanned = bundles::bundle_rows(&plan, input)?;
+        // Scans in subquery expressions only need the rows. The others are then replaced again, with row numbers.
+        let plan = plan.transform_up_with_subqueries(|node| match node {
+            LogicalPlan::TableScan(scan) => scan_batch(&scan, scanned.clone()).map(Transformed::yes),
+            other => Ok(Transformed::no(other)),
+        })?;
+        let mut tracer = RowTracer { input: &scanned, columns: 0 };
+        let plan = plan.data.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data;
+        let operators = physical::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
+        let schema = operators.schema();
+        let output = concat_batches(&schema, &collect(operators, session.task_ctx()).await?)?;
+        let (numbers, own): (Vec<usize>, Vec<usize>) =
+            (0..schema.fields().len()).partition(|at| schema.field(*at).name().starts_with(PREFIX));
+        let rows = bundles::expand_rows(&output.project(&own)?)?;
+        let candidates = numbers.into_iter().filter_map(|at| output.column(at).as_primitive_opt::<UInt64Type>());
+        let positions = match choose_origin(candidates, input, &rows) {
+            Some(origin) => Some(invert(origin, input.num_rows())),
+            None => (rows.num_rows() == 0).then(|| UInt64Array::new_null(input.num_rows())),
+        };
+        Ok(TracedRows { rows, positions })
+    })
+}
+
+/// Adds row number columns to the nodes of a plan, from the leaves up.
+struct RowTracer<'a> {
+    input: &'a RecordBatch,
+    /// Number of column names that have been given out.
+    columns: usize,
+}
+
+impl RowTracer<'_> {
+    fn next_name(&mut self) -> String {
+        self.columns += 1;
+        format!("{PREFIX}{}", self.columns)
+    }
+
+    fn rewrite(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+        match node {
+            LogicalPlan::TableScan(scan) => {
+                let mut fields = self.input.schema_ref().fields().to_vec();
+                fields.push(Arc::new(Field::new(self.next_name(), DataType::UInt64, true)));
+                let mut columns = self.input.columns().to_vec();
+                columns.push(Arc::new(UInt64Array::from_iter_values(0..self.input.num_rows() as u64)));
+                let options = RecordBatchOptions::new().with_row_count(Some(self.input.num_rows()));
+                scan_batch(&scan, RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?)
+            }
+            LogicalPlan::Projection(Projection { mut expr, input, .. }) => {
+                expr.extend(split_columns(&input).0);
+                project(expr, input)
+            }
+            LogicalPlan::Aggregate(Aggregate { input, group_expr, aggr_expr, .. }) => {
+                self.aggregate(input, group_expr, aggr_expr)
+            }
+            LogicalPlan::Distinct(Distinct::All(input)) => {
+                let keys = split_columns(&input).1;
+                self.aggregate(input, keys, Vec::new())
+            }
+            LogicalPlan::Distinct(Distinct::On(mut distinct)) => {
+                distinct.select_expr.extend(split_columns(&distinct.input).0);
+                LogicalPlan::Distinct(Distinct::On(distinct)).recompute_schema()
+            }
+            LogicalPlan::Union(union) => self.union(union),
+            other => other.recompute_schema(),
+        }
+    }
+
+    /// Rebuilds an aggregate. A group keeps a row number only if all its rows have the same one.
+    fn aggregate(&mut self, input: Arc<LogicalPlan>, keys: Vec<Expr>, mut aggregates: Vec<Expr>) -> Result<LogicalPlan> {
+        let mut numbers = Vec::new();
+        for number in split_columns(&input).0 {
+            let (low, high) = (self.next_name(), self.next_name());
+            aggregates.push(min_max_total_order::min().call(vec![number.clone()]).alias(&low));
+            aggregates.push(min_max_total_order::max().call(vec![number]).alias(&high));
+            let [low, high] = [low, high].map(|name| Expr::Column(Column::from_name(name)));
+            numbers.push(when(low.clone().eq(high), low).end()?.alias(self.next_name()));
+        }
+        let plan = LogicalPlan::Aggregate(Aggregate::try_new(input, keys, aggregates)?);
+        let mut columns = split_columns(&plan).1;
+        columns.extend(numbers);
+        project(columns, Arc::new(plan))
+    }
+
+    /// Rebuilds a union so that all its inputs have the same row number columns. Missing ones are null.
+    fn union(&mut self, union: Union) -> Result<LogicalPlan> {
+        let width = union.inputs.iter().map(|input| split_columns(input).0.len()).max().unwrap_or(0);
+        let names: Vec<String> = (0..width).map(|_| self.next_name()).collect();
+        let pad = |input: Arc<LogicalPlan>| {
+            let (numbers, mut columns) = split_columns(&input);
+            let numbers = numbers.into_iter().chain(std::iter::repeat(lit(ScalarValue::UInt64(None))));
+            columns.extend(numbers.zip(&names).map(|(number, name)| number.alias(name)));
+            project(columns, input).map(Arc::new)
+        };
+        let inputs = union.inputs.into_iter().map(pad).collect::<Result<Vec<_>>>()?;
+        // The columns of the query keep the types that the planner gave them.
+        let added = names.iter().map(|name| Field::new(name, DataType::UInt64, true)).collect::<Vec<_>>();
+        let schema = union.schema.join(&DFSchema::try_from(Schema::new(added))?)?;
+        Ok(LogicalPlan::Union(Union { inputs, schema: Arc::new(schema) }))
+    }
+}
+
+fn scan_batch(scan: &TableScan, rows: RecordBatch) -> Result<LogicalPlan> {
+    let table = MemTable::try_new(rows.schema(), vec![vec![rows]])?;
+    LogicalPlanBuilder::scan(scan.table_name.clone(), provider_as_source(Arc::new(table)), None)?.build()
+}
+
+fn project(columns: Vec<Expr>, input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
+    Projection::try_new(columns, input).map(LogicalPlan::Projection)
+}
+
+/// Returns the row number columns of a plan, and its other columns.
+fn split_columns(plan: &LogicalPlan) -> (Vec<Expr>, Vec<Expr>) {
+    let is_number = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name.starts_with(PREFIX));
+    plan.schema().columns().into_iter().map(Expr::Column).partition(is_number)
+}
+
+/// Returns the row numbers that identify the output rows, if that is unambiguous.
+///
+/// A self-join has one candidate for each side. A side with nulls or repeats does not identify rows. If several sides do, as in a
+/// join of each day with the day before, the rows belong to the side whose columns appear unchanged in the output.
+fn choose_origin<'a>(
+    candidates: impl Iterator<Item = &'a UInt64Array>,
+    input: &RecordBatch,
+    output: &RecordBatch,
+) -> Option<&'a UInt64Array> {
+    let mut distinct: Vec<&UInt64Array> = Vec::new();
+    for candidate in candidates {
+        let is_unique = || candidate.values().iter().collect::<HashSet<_>>().len() == candidate.len();
+        if candidate.null_count() == 0 && is_unique() && !distinct.contains(&candidate) {
+            distinct.push(candidate);
+        }
+    }
+    if distinct.len() > 1 {
+        distinct.retain(|candidate| has_same_values(candidate, input, output));
+    }
+    if let [origin] = distinct[..] { Some(origin) } else { None }
+}
+
+/// Returns whether each output column that has the name and type of an input column holds the values of the rows `origin`.
+fn has_same_values(origin: &UInt64Array, input: &RecordBatch, output: &RecordBatch) -> bool {
+    let is_same = |(field, after): (&Arc<Field>, &ArrayRef)| {
+        let before = input.column_by_name(field.name()).filter(|before| before.data_type() == after.data_type());
+        before.is_none_or(|before| take(before.as_ref(), origin, None).is_ok_and(|taken| taken.to_data() == after.to_data()))
+    };
+    output.schema_ref().fields().iter().zip(output.columns()).all(is_same)
+}
+
+/// Turns the input row of each output row into the output row of each input row.
+fn invert(origin: &UInt64Array, input_rows: usize) -> UInt64Array {
+    let mut positions = vec![None; input_rows];
+    for (position, row) in (0_u64..).zip(origin.values()) {
+        positions[*row as usize] = Some(position);
+    }
+    UInt64Array::from(positions)
+}

@@ -1,0 +1,45 @@
+//! Quantiles of a date or timestamp column, for splits by time and look-ahead checks.
+
+use arrow::datatypes::Schema;
+use serde_json::{Value, json};
+use sheaf_job::features::statistics;
+use sheaf_learn::program::ProgramSpec;
+use sheaf_learn::statistics::quantiles::QuantilesOutput;
+
+use crate::features::{FeatureType, FitError};
+use crate::pipeline::FitRequest;
+use crate::roles;
+use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
+
+const DAY_NS: i64 = 86_400_000_000_000;
+
+/// Returns the request that computes the given quantiles of a date or timestamp column.
+pub fn quantiles_request(column: &str, prepared: &Schema, probabilities: &[f64]) -> FitRequest {
+    let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Number(column.to_owned()) }];
+    let view = EncodingSpec { outputs, ..EncodingSpec::new(roles::columns(prepared).inputs()) };
+    let program =
+        ProgramSpec { name: "quantiles".into(), params: json!({"probabilities": probabilities}), schema: view.schema() };
+    FitRequest { label: format!("compute the time quantiles of {column}"), view, program }
+}
+
+/// Extracts the quantiles from the result of [`quantiles_request`], in nanoseconds since the Unix epoch.
+///
+/// # Errors
+/// Returns an error if the result is malformed or the column has nulls.
+pub fn read_quantiles(request: &FitRequest, result: Value) -> Result<Vec<i64>, FitError> {
+    let output: QuantilesOutput = statistics::decode_result(&request.label, result)?;
+    let mut times = Vec::new();
+    for column in &output.columns {
+        if column.missing > 0 {
+            let rows = column.values + column.missing;
+            return Err(FitError::Data(format!(
+                "`{}` is null in {} of {rows} rows: every row needs a time",
+                column.name, column.missing
+            )));
+        }
+        let is_date = request.view.columns.iter().any(|(name, ty)| *name == column.name && *ty == FeatureType::Date);
+        let nanos_per_unit = if is_date { DAY_NS } else { 1 };
+        times.extend(column.quantiles.iter().map(|quantile| (quantile.upper as i64).saturating_mul(nanos_per_unit)));
+    }
+    Ok(times)
+}

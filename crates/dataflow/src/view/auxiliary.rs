@@ -1,0 +1,86 @@
+//! Auxiliary columns that are encoded next to the features for model evaluation.
+//!
+//! They are computed from the original prepared columns, regardless of any feature steps.
+
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use datafusion::prelude::SessionContext;
+use serde::{Deserialize, Serialize};
+use sheaf_learn::shard::EncodedColumn;
+
+use super::term::{CompiledTerm, MetricTerm};
+use super::{ColumnReader, column_reader};
+use crate::features::FitError;
+use crate::features::distinct::distinct_strings;
+use crate::ranking_groups;
+use crate::split::SplitPermutation;
+
+/// The source of an auxiliary column.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AuxiliaryColumn {
+    /// A prepared column as canonical strings.
+    Text(String),
+    /// A pseudorandom integer below 2^53 for resampling, derived from the row ID or from the row's value in a prepared
+    /// column.
+    Lot(Option<String>),
+    /// The argument of an aggregate in a custom metric.
+    Term(Box<MetricTerm>),
+}
+
+impl AuxiliaryColumn {
+    pub(super) fn name(&self) -> String {
+        match self {
+            AuxiliaryColumn::Text(column) => column.clone(),
+            AuxiliaryColumn::Lot(_) => "lot".to_owned(),
+            AuxiliaryColumn::Term(term) => term.sql.clone(),
+        }
+    }
+
+    pub(super) fn inputs(&self) -> Vec<String> {
+        match self {
+            AuxiliaryColumn::Text(column) => vec![column.clone()],
+            AuxiliaryColumn::Lot(column) => column.iter().cloned().collect(),
+            AuxiliaryColumn::Term(term) => term.inputs(),
+        }
+    }
+
+    pub(super) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledAuxiliaryColumn, FitError> {
+        Ok(match self {
+            AuxiliaryColumn::Text(column) => CompiledAuxiliaryColumn::Text(column_reader(prepared, column, None)?),
+            AuxiliaryColumn::Lot(column) => {
+                CompiledAuxiliaryColumn::Lot(column.as_ref().map(|column| column_reader(prepared, column, None)).transpose()?)
+            }
+            AuxiliaryColumn::Term(term) => CompiledAuxiliaryColumn::Term(Box::new(term.compile(prepared, session)?)),
+        })
+    }
+}
+
+pub(super) enum CompiledAuxiliaryColumn {
+    Text(ColumnReader),
+    Lot(Option<ColumnReader>),
+    Term(Box<CompiledTerm>),
+}
+
+impl CompiledAuxiliaryColumn {
+    pub fn encode(
+        &self,
+        batch: &RecordBatch,
+        row_ids: &[u128],
+        permutation: &SplitPermutation,
+    ) -> Result<EncodedColumn, FitError> {
+        let sampling_keys =
+            |ids: &[u128]| EncodedColumn::F64(permutation.gather(ids.len(), |row| (ids[row] as u64 >> 11) as f64).into());
+        Ok(match self {
+            Self::Text(column) => {
+                let (codes, values) = distinct_strings(&column.read(batch)?, column.ty)?;
+                EncodedColumn::Bytes { codes: permutation.apply(codes).into(), values: values.into() }
+            }
+            Self::Lot(None) => sampling_keys(row_ids),
+            Self::Lot(Some(column)) => {
+                sampling_keys(&ranking_groups::group_ids(&column.read(batch)?).map_err(|e| FitError::Data(e.to_string()))?)
+            }
+            Self::Term(term) => EncodedColumn::F64(permutation.apply(term.values(batch)?).into()),
+        })
+    }
+}

@@ -1,0 +1,124 @@
+//! Partitioned writes: splits rows into the data files of a partitioned Delta table.
+//!
+//! The log records one value of each partition column per file. The partition columns also stay in the files, which
+//! readers allow and some tables require.
+
+use std::collections::BTreeMap;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::compute::{cast, interleave_record_batch};
+use arrow::datatypes::DataType;
+use bytes::Bytes;
+use delta_kernel::schema::DataType as DeltaType;
+use parquet::arrow::ArrowWriter;
+use parquet::errors::ParquetError;
+
+use super::layout::DeltaLayout;
+use super::statistics::{FileDescription, NanColumns};
+use crate::batches::BATCH_ROWS;
+use crate::encoding;
+
+/// Partition values by column name, in the string form of the log.
+pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
+
+/// The position of a row in a [`PartitionBuffer`]: its batch, and its row in that batch.
+type RowPosition = (usize, usize);
+
+/// The size of the buffered rows at which they are written. The encoded files take at most about as much again.
+const BUFFER_BYTES: usize = 32 << 20;
+
+/// Returns whether Arrow formats values of this type as the protocol requires of partition values.
+pub(super) fn can_partition(kind: &DeltaType) -> bool {
+    use DeltaType as T;
+    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(kind)
+}
+
+/// The rows of one partition as a Parquet file.
+#[derive(Debug)]
+pub struct PartitionFile {
+    /// The number of rows.
+    pub rows: u64,
+    /// The content.
+    pub bytes: Bytes,
+    /// Its entry in the log.
+    pub description: FileDescription,
+}
+
+/// Collects rows and encodes them one partition at a time, so that memory does not depend on the number of partitions. The same
+/// batches always give the same files.
+#[derive(Debug)]
+pub struct PartitionBuffer<'l> {
+    layout: &'l DeltaLayout,
+    /// The physical names of the partition columns.
+    columns: Vec<String>,
+    batches: Vec<RecordBatch>,
+    /// The rows of each partition, by its values. An empty string is null, as in the protocol.
+    partitions: BTreeMap<Vec<String>, Vec<RowPosition>>,
+    bytes: usize,
+}
+
+impl<'l> PartitionBuffer<'l> {
+    /// Returns an empty buffer, or `None` if the table has no partitions.
+    pub fn new(layout: &'l DeltaLayout) -> Option<Self> {
+        let columns = layout.physical_partition_columns();
+        (!columns.is_empty()).then(|| Self { layout, columns, batches: Vec::new(), partitions: BTreeMap::new(), bytes: 0 })
+    }
+
+    /// Adds rows that have the layout's file schema.
+    pub fn push(&mut self, batch: &RecordBatch) -> Result<(), ParquetError> {
+        let mut string_columns = Vec::new();
+        for name in &self.columns {
+            string_columns
+                .push(cast(batch.column(batch.schema_ref().index_of(name)?), &DataType::Utf8)?.as_string::<i32>().clone());
+        }
+        let mut key = vec![String::new(); string_columns.len()];
+        for row in 0..batch.num_rows() {
+            for (value, column) in key.iter_mut().zip(&string_columns) {
+                value.clear();
+                value.push_str(if column.is_valid(row) { column.value(row) } else { "" });
+            }
+            let position = (self.batches.len(), row);
+            match self.partitions.get_mut(&key) {
+                Some(rows) => rows.push(position),
+                None => drop(self.partitions.insert(key.clone(), vec![position])),
+            }
+        }
+        // The size of the values, unlike that of their allocations, is the same on every worker.
+        for column in batch.columns() {
+            self.bytes += column.to_data().get_slice_memory_size()?;
+        }
+        self.bytes += batch.num_rows() * size_of::<RowPosition>();
+        self.batches.push(batch.clone());
+        Ok(())
+    }
+
+    /// Returns whether the rows should be written before more are added.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BUFFER_BYTES
+    }
+
+    /// Removes the rows of the first partition and returns their file. Returns `None` when the buffer is empty.
+    pub fn pop_file(&mut self) -> Result<Option<PartitionFile>, ParquetError> {
+        let Some((key, rows)) = self.partitions.pop_first() else {
+            (self.batches, self.bytes) = (Vec::new(), 0);
+            return Ok(None);
+        };
+        let batches: Vec<&RecordBatch> = self.batches.iter().collect();
+        let (head, tail) = rows.split_at(rows.len().min(BATCH_ROWS));
+        let first = interleave_record_batch(&batches, head)?;
+        let (mut bytes, mut nan_columns) = (Vec::new(), NanColumns::default());
+        let mut writer =
+            ArrowWriter::try_new(&mut bytes, first.schema(), Some(encoding::writer_properties(&first, rows.len()).build()))?;
+        let rest = tail.chunks(BATCH_ROWS).map(|positions| interleave_record_batch(&batches, positions));
+        for batch in std::iter::once(Ok(first.clone())).chain(rest) {
+            let batch = batch?;
+            writer.write(&batch)?;
+            nan_columns.observe(&batch);
+        }
+        let footer = writer.close()?;
+        let mut description = self.layout.describe_file(first.schema_ref(), &footer, &nan_columns, bytes.len() as u64)?;
+        let values = key.into_iter().map(|text| (!text.is_empty()).then_some(text));
+        description.partition_values = self.columns.iter().cloned().zip(values).collect();
+        Ok(Some(PartitionFile { rows: rows.len() as u64, bytes: bytes.into(), description }))
+    }
+}

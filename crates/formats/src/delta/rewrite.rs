@@ -1,0 +1,106 @@
+//! Deletion vectors and column renames, applied while reading a Delta data file.
+//!
+//! A Parquet file with deleted rows or renamed columns cannot be read directly. It is converted to an Arrow IPC stream
+//! that has only the live rows, under the current column names.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use arrow::ipc::writer::StreamEncoder;
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
+use bytes::Bytes;
+use delta_kernel::actions::deletion_vector::DeletionVectorDescriptor;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedObject;
+use sheaf_storage::read_transform::ParquetRewrite;
+use tokio::runtime::Handle;
+use url::Url;
+
+use super::engine::KernelEngine;
+use super::log::DeltaDataFile;
+use super::mapping::FileMapping;
+use crate::parquet_file::ParquetFile;
+
+/// Returns the rewrite for a data file of the table at the given URL.
+pub(crate) fn describe_file(table: &Url, file: &DeltaDataFile, mapping: FileMapping) -> ParquetRewrite {
+    let deleted = file.deletion_vector.as_ref().map(|deleted| deleted.descriptor.to_string());
+    ParquetRewrite { table: table.to_string(), names: mapping.renamed, deleted, hidden: mapping.hidden }
+}
+
+/// Returns the live rows of a file as an Arrow IPC stream.
+pub(crate) fn rewrite_to_ipc(object: &PinnedObject, rewrite: &ParquetRewrite) -> BoxStream<'static, Result<Bytes, DataError>> {
+    let (object, rewrite) = (object.clone(), rewrite.clone());
+    stream::once(async move { encode_ipc_stream(object, rewrite).await }).try_flatten().boxed()
+}
+
+async fn encode_ipc_stream(
+    object: PinnedObject,
+    rewrite: ParquetRewrite,
+) -> Result<BoxStream<'static, Result<Bytes, DataError>>, DataError> {
+    let location = object.file().location.clone();
+    let deleted = match &rewrite.deleted {
+        Some(vector) => read_deleted_rows(&object, &rewrite.table, vector).await?,
+        None => Vec::new(),
+    };
+    let file = ParquetFile::from_object(object).await?;
+    let total = file.row_group_rows().sum();
+    let rows = file.read_row_ranges(live_row_ranges(&deleted, total))?;
+    let names = file.unique_column_names();
+    let visible: Arc<[usize]> = (0..names.len()).filter(|at| !rewrite.hidden.contains(&names[*at])).collect();
+    let name = |name: &String| rewrite.names.get(name).unwrap_or(name).clone();
+    let fields = visible.iter().map(|at| file.schema().field(*at).clone().with_name(name(&names[*at])));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    let failed = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
+    let encoder = StreamEncoder::try_new(&schema).map_err(&failed)?;
+    let rows = rows.map_ok(move |batch| {
+        let columns = visible.iter().map(|at| Arc::clone(batch.column(*at))).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
+    });
+    let state = (rows.boxed(), Some(encoder), failed);
+    let buffers_per_batch = stream::try_unfold(state, |(mut rows, encoder, failed)| async move {
+        let Some(mut encoder) = encoder else { return Ok::<_, DataError>(None) };
+        let buffers = match rows.try_next().await? {
+            None => return Ok(Some((encoder.finish().map_err(&failed)?, (rows, None, failed)))),
+            Some(batch) => encoder.encode(&batch.map_err(&failed)?).map_err(&failed)?,
+        };
+        Ok(Some((buffers, (rows, Some(encoder), failed))))
+    });
+    let bytes = |buffers: Vec<arrow::buffer::Buffer>| stream::iter(buffers).map(|buffer| Ok(Bytes::copy_from_slice(&buffer)));
+    Ok(buffers_per_batch.map_ok(bytes).try_flatten().boxed())
+}
+
+/// Reads a deletion vector and returns the indexes of the deleted rows in ascending order.
+async fn read_deleted_rows(object: &PinnedObject, table: &str, vector: &str) -> Result<Vec<u64>, DataError> {
+    let invalid = |error: &dyn std::fmt::Display| {
+        DataError::input(&object.file().location, format!("cannot read the deletion vector: {error}"))
+    };
+    let vector: DeletionVectorDescriptor = serde_json::from_str(vector).map_err(|e| invalid(&e))?;
+    let table = Url::parse(table).map_err(|e| invalid(&e))?;
+    let root = table.join("/").map_err(|e| invalid(&e))?;
+    let engine = KernelEngine { store: object.store(), root, runtime: Handle::current() };
+    let read = tokio::task::spawn_blocking(move || vector.row_indexes(Arc::new(engine), &table)).await;
+    read.map_err(|e| invalid(&e))?.map_err(|e| invalid(&e))
+}
+
+/// Returns the ranges of rows that are not deleted.
+fn live_row_ranges(deleted: &[u64], total: u64) -> Vec<Range<u64>> {
+    let ends = deleted.iter().copied().chain([total]);
+    let starts = [0].into_iter().chain(deleted.iter().map(|row| row + 1));
+    starts.zip(ends).filter(|(start, end)| start < end).map(|(start, end)| start..end).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn live_row_ranges_exclude_deleted_rows() {
+        assert_eq!(live_row_ranges(&[3], 5), [0..3, 4..5]);
+        assert_eq!(live_row_ranges(&[0, 1, 4], 7), [2..4, 5..7]);
+        assert!(live_row_ranges(&[0, 1], 2).is_empty() && live_row_ranges(&[], 0).is_empty());
+    }
+}

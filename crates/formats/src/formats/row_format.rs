@@ -1,0 +1,73 @@
+//! Adapts a [`RowFormat`], which only decodes a file sequentially, to the [`FileFormat`] trait.
+
+use async_trait::async_trait;
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::schema_inference::infer_table;
+use super::{FileFormat, RowFormat, drop_empty_files};
+use crate::source::{DatasetSource, LoadUnit, QueryTable, TableSurvey};
+use crate::table::{OpenTable, TableFileStats, TablePartitions};
+use crate::text::schema_hints;
+
+/// A format and the decoder for its files.
+pub(super) struct RowFormatAdapter(pub(super) TableFormat, pub(super) &'static dyn RowFormat);
+
+#[async_trait]
+impl FileFormat for RowFormatAdapter {
+    async fn open(
+        &self,
+        stores: &StoreRegistry,
+        files: Vec<PinnedFile>,
+        table: &TableSpec,
+        at: &str,
+    ) -> Result<OpenTable, DataError> {
+        open_rows(stores, files, table, (self.0, self.1), at).await
+    }
+
+    fn restore_metadata(&self, _: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Rows(self.0), TableFileStats::Rows { rows: surveyed.rows })
+    }
+
+    fn as_row_format(&self) -> Option<&'static dyn RowFormat> {
+        Some(self.1)
+    }
+}
+
+/// Infers the schema and counts the rows of a table whose files are decoded sequentially.
+async fn open_rows(
+    stores: &StoreRegistry,
+    files: Vec<PinnedFile>,
+    table: &TableSpec,
+    (format, decoder): (TableFormat, &'static dyn RowFormat),
+    job_path: &str,
+) -> Result<OpenTable, DataError> {
+    let wanted = schema_hints(table, job_path)?;
+    let inferred = infer_table((format, decoder), stores, drop_empty_files(files), &wanted).await?;
+    if inferred.columns.is_empty() {
+        return Err(JobError::at(job_path, format!("all files at {} are empty", table.path)).into());
+    }
+    for name in wanted.declared.keys() {
+        if inferred.columns.iter().all(|column| column.name != *name) {
+            let names: Vec<&str> = inferred.columns.iter().map(|column| column.name.as_str()).collect();
+            let error = JobError::at(format!("{job_path}.schema.{name}"), format!("column `{name}` not found in the files"));
+            return Err(error.hint(format!("columns: {}", names.join(", "))).into());
+        }
+    }
+    let unit = |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
+    let open = OpenTable {
+        format,
+        source: DatasetSource::Rows(format),
+        files: inferred.files,
+        columns: inferred.columns,
+        units: inferred.rows.iter().enumerate().map(unit).collect(),
+        partitions: TablePartitions::default(),
+        has_log_metadata: false,
+        has_mixed_schemas: false,
+        stats: TableFileStats::Rows { rows: inferred.rows.iter().sum() },
+        warnings: inferred.warnings.into_iter().map(|warning| format!("{job_path}: {warning}")).collect(),
+    };
+    Ok(open)
+}

@@ -1,0 +1,178 @@
+//! Schema inference for tables of JSON, LIBSVM, Avro or Arrow files. One pass over all files merges their columns and
+//! counts their rows.
+
+use std::collections::{HashMap, HashSet};
+
+use arrow::datatypes::DataType;
+use futures::TryStreamExt;
+use sheaf_job::TableFormat;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::read_transform::FileDecoding;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::row_pass::{ColumnValues, RowPass, TypeEvidence};
+use super::{RowFormat, value_parse_options};
+use crate::inference_cache::{self, InferenceCache};
+use crate::schema_tasks::TaskRunner;
+use crate::text::{MAX_COLUMNS, SchemaHints};
+use crate::types::{self, ColumnSpec};
+
+/// The type name of a column of numeric arrays.
+const VECTORS: &str = "list(float64)";
+
+/// The inferred schema and row counts of a table.
+pub(crate) struct InferredTable {
+    /// The files, with their detected compression and encoding.
+    pub(crate) files: Vec<PinnedFile>,
+    pub(crate) columns: Vec<ColumnSpec>,
+    /// The number of rows in each file.
+    pub(crate) rows: Vec<u64>,
+    /// Warnings for the user.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The merged summaries of all files, before the job's declarations are applied.
+#[derive(Default)]
+struct TableSummary {
+    /// The columns, each with the number of files that have it. A declared column has exactly one type.
+    columns: Vec<(ColumnValues, usize)>,
+    /// The names of the JSON fields that hold an object in some record.
+    objects: HashSet<String>,
+    /// The detected compression and encoding of each file.
+    packings: Vec<Option<FileDecoding>>,
+    /// The number of rows in each file.
+    rows: Vec<u64>,
+    warnings: Vec<String>,
+}
+
+/// A cache of the summaries of the tables that this process opened most recently.
+static SUMMARIES: InferenceCache<TableSummary> = InferenceCache::new();
+
+/// Infers the schema of a table and counts its rows. All files are read once, unless their summary is cached.
+pub(crate) async fn infer_table(
+    (format, reader): (TableFormat, &'static dyn RowFormat),
+    stores: &StoreRegistry,
+    mut files: Vec<PinnedFile>,
+    hints: &SchemaHints,
+) -> Result<InferredTable, DataError> {
+    let key = inference_cache::cache_key(&files, &format);
+    let table = match SUMMARIES.get(key.as_deref()) {
+        Some(table) => table,
+        None => SUMMARIES.put(key, summarize(format, reader.is_text(), stores, &files).await?),
+    };
+    if reader.is_text() {
+        files.iter_mut().zip(&table.packings).for_each(|(file, packing)| file.packing.clone_from(packing));
+    }
+    // `"user": null` represents a missing object where other records have `"user": {"age": 3}`. It makes `user_age`
+    // null and is not a column of its own, unless the job names it or the model that is being scored had it.
+    let is_column =
+        |column: &ColumnValues| column.has_values || !table.objects.contains(&column.name) || hints.mentions(&column.name);
+    let columns: Vec<&(ColumnValues, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
+    let (mut warnings, count) = (table.warnings.clone(), files.len());
+    for (column, present) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
+        // A job may declare a type only where the file format does not define one.
+        if hints.is_declared(&column.name) {
+            let message = format!(
+                "the type of column `{}` is defined by the files; remove it from `schema` and use CAST in `prepare`",
+                column.name
+            );
+            return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
+        }
+        if *present < count && !reader.omits_zeros() {
+            warnings.push(format!(
+                "column `{}` is missing from {} of {count} files; it is null in their rows",
+                column.name,
+                count - present
+            ));
+        }
+    }
+    let columns = columns.into_iter().map(|(column, _)| choose_type(column, hints, &mut warnings)).collect();
+    Ok(InferredTable { files, columns, rows: table.rows.clone(), warnings })
+}
+
+/// Reads all files and merges their summaries in file order.
+async fn summarize(
+    format: TableFormat,
+    is_text: bool,
+    stores: &StoreRegistry,
+    files: &[PinnedFile],
+) -> Result<TableSummary, DataError> {
+    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowPass(format), files);
+    let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
+    while let Some(summary) = summaries.try_next().await? {
+        let file = &files[table.rows.len()];
+        for column in summary.columns {
+            let position = *positions.entry(column.name.clone()).or_insert(table.columns.len());
+            match table.columns.get_mut(position) {
+                Some((known, _)) => known.merge(column),
+                None => table.columns.push((column, 0)),
+            }
+            let (column, present) = &mut table.columns[position];
+            *present += 1;
+            if let TypeEvidence::Declared(kinds) = &mut column.evidence {
+                while kinds.len() > 1 {
+                    let next = kinds.remove(1);
+                    kinds[0] = merge_column_types(&kinds[0], &next, &column.name, file)?;
+                }
+            }
+        }
+        if let Some(error) = summary.error {
+            return Err(error.into());
+        }
+        if is_text && table.columns.len() > MAX_COLUMNS {
+            let message =
+                format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", table.columns.len());
+            return Err(DataError::input(&file.location, format!("{message}; remove the fields that are not needed")));
+        }
+        table.objects.extend(summary.objects);
+        table.packings.push(summary.packing.to_decoding());
+        table.rows.push(summary.rows);
+        if let (1, Some(field)) = (summary.rows, summary.nested_field) {
+            table.warnings.push(format!(
+                "the file has a single record, whose field `{field}` is an array of records; if that array is the table, \
+                 extract it with: jq '.{field}' {}",
+                file.path
+            ));
+        }
+    }
+    Ok(table)
+}
+
+/// Returns the common type of a column that has different types in two files, or an error if there is none.
+fn merge_column_types(known: &str, kind: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
+    crate::table::common_type(known, kind).ok_or_else(|| {
+        let message = format!(
+            "column `{column}` has type {kind}, but type {known} in another file; read the files as separate tables \
+                 and use CAST in `prepare`"
+        );
+        DataError::input(&file.location, message)
+    })
+}
+
+/// Decides the type of a column, and adds a warning if it was probably meant as a number.
+fn choose_type(column: &ColumnValues, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
+    let (name, declared) = (&column.name, hints.is_declared(&column.name));
+    let kind = match &column.evidence {
+        TypeEvidence::Declared(kinds) => kinds.first().cloned().unwrap_or_default(),
+        TypeEvidence::Inferred(values) if values.are_vectors() && !declared => VECTORS.to_owned(),
+        TypeEvidence::Inferred(values) => {
+            let inferred = hints.data_type(name, &values.guess, &value_parse_options());
+            let is_time = matches!(inferred, DataType::Date32 | DataType::Timestamp(_, _));
+            // A quoted number such as `"12345"` stays a string. Dates are still inferred, because JSON can only write
+            // them as strings.
+            let kind = if !values.has_bare && !is_time && !declared { DataType::Utf8 } else { inferred };
+            if kind == DataType::Utf8 && !declared && values.has_bare {
+                warnings.extend(values.guess.mostly_numeric().map(|(percent, example)| {
+                    let remedy = format!("use NULLIF(\"{name}\", '{example}') in the query to make it null");
+                    format!(
+                        "column `{name}` is read as text because `{example}` is not a number, although {percent}% of its \
+                         values are numbers; {remedy}"
+                    )
+                }));
+            }
+            types::name(&kind)
+        }
+    };
+    ColumnSpec { name: name.clone(), kind }
+}

@@ -1,0 +1,111 @@
+//! A Delta table as a table of Parquet files. The log provides the list of files, the schema and the partition values.
+
+use std::sync::Arc;
+
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::read_transform::FileDecoding;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::listing::{ListedObjects, pin_files};
+use super::partitions::TablePartitions;
+use super::{OpenTable, TableFileStats};
+use crate::delta::{self, ColumnMapper};
+use crate::parquet_file::{FooterSummary, ParquetFile};
+use crate::source::DatasetSource;
+use crate::types::ColumnSpec;
+
+/// Reads the log of the latest version of the table in a folder.
+pub async fn read_log(
+    stores: &StoreRegistry,
+    folder: &str,
+    table: &TableSpec,
+    at: &str,
+) -> Result<delta::DeltaTableState, DataError> {
+    if !table.schema.is_empty() {
+        let error = JobError::at(
+            format!("{at}.schema"),
+            "`schema` cannot be set for a Delta table, because its log defines the column types",
+        );
+        return Err(error.hint("use CAST in `prepare` to change a column's type").into());
+    }
+    delta::read_log(stores, folder).await
+}
+
+/// Opens the files that remain in `log` after pruning.
+///
+/// The log has no ETags, so the files are pinned from `listed`, the listing of the folder.
+pub async fn open_delta_table(
+    stores: &StoreRegistry,
+    folder: &str,
+    listed: &ListedObjects,
+    log: delta::DeltaTableState,
+) -> Result<OpenTable, DataError> {
+    let location_and_path = |file: &delta::DeltaDataFile| {
+        let location = delta::url_to_location(&file.url)?;
+        let relative = location.strip_prefix(folder.trim_end_matches('/')).unwrap_or(&location);
+        Ok((location.clone(), relative.trim_start_matches('/').to_owned()))
+    };
+    let locations = log.files.iter().map(location_and_path).collect::<Result<_, DataError>>()?;
+    let mut files = pin_files(stores, locations, listed).await?;
+    let (source, footers) = read_footers(stores, &log, &mut files).await?;
+    let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
+    let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
+
+    // If every file has exactly the table's columns, the files can be read without DataFusion.
+    let is_plain = source == DatasetSource::Parquet
+        && partitions.is_empty()
+        && !files.is_empty()
+        && footers.file_columns.iter().all(|found| found[..] == columns[..]);
+    let deleted: u64 = log.files.iter().filter_map(|file| file.deletion_vector.as_ref()).map(|deleted| deleted.rows).sum();
+    let rows = units.iter().map(|unit| unit.rows).sum::<u64>().saturating_sub(deleted);
+    columns.extend(partitions.columns.iter().cloned());
+    Ok(OpenTable {
+        format: TableFormat::Delta,
+        source,
+        files,
+        columns,
+        units,
+        partitions,
+        has_log_metadata: !is_plain,
+        has_mixed_schemas: !is_plain,
+        stats: if is_plain { TableFileStats::Parquet(Arc::new(footers)) } else { TableFileStats::Rows { rows } },
+        warnings: Vec::new(),
+    })
+}
+
+/// Reads the footers and decides how the files are read. If any has deleted rows or mapped columns, all are read as
+/// rewritten Arrow streams.
+async fn read_footers(
+    stores: &StoreRegistry,
+    log: &delta::DeltaTableState,
+    files: &mut [PinnedFile],
+) -> Result<(DatasetSource, FooterSummary), DataError> {
+    let (mapper, mut mappings) = (ColumnMapper::new(log), Vec::with_capacity(files.len()));
+    let map = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
+        mappings.push(mapper.map(footer).map_err(|why| DataError::input(&file.location, why))?);
+        Ok(())
+    };
+    let footers = FooterSummary::read(stores, files, map).await?;
+    if mappings.iter().all(|mapping| mapping.is_identity())
+        && log.files.iter().all(|file| file.deletion_vector.is_none())
+        && !footers.is_retyped
+    {
+        return Ok((DatasetSource::Parquet, footers));
+    }
+    for ((file, logged), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
+        file.packing =
+            Some(FileDecoding { rewritten: Some(delta::describe_file(&log.url, logged, mapping)), ..FileDecoding::default() });
+    }
+    Ok((DatasetSource::Rows(TableFormat::Arrow), footers))
+}
+
+/// Returns the partition values of each file, as the log records them.
+pub fn partition_values(columns: &[delta::DeltaColumn], files: &[delta::DeltaDataFile]) -> TablePartitions {
+    let value = |column: &delta::DeltaColumn| {
+        let texts = files.iter().map(|file| file.partition_values.get(&column.physical_name).cloned().flatten());
+        (column.spec.clone(), texts.collect::<Vec<_>>())
+    };
+    TablePartitions::from_strings(columns.iter().map(value).collect())
+}

@@ -1,0 +1,124 @@
+//! Locale inference from all columns of a table: the decimal separator, the thousands separator and the date order.
+
+use sheaf_job::{CsvOptions, DateOrder};
+
+use super::{CommaEvidence, DateEvidence, TypeInference};
+
+/// Returns the options, completed with the separators and the date order where the columns together leave no ambiguity.
+///
+/// If the delimiter is a comma, a value with commas may also be a list, so stronger evidence is required.
+pub(in crate::text) fn infer_locale(options: &CsvOptions, names: &[String], inferences: &[TypeInference]) -> CsvOptions {
+    let mut out = options.clone();
+    if !options.lenient {
+        return out;
+    }
+    let may_be_list = options.delimiter == Some(',');
+    let non_empty = || inferences.iter().filter(|inference| inference.seen);
+    let is_sure = |commas: CommaEvidence| commas.all && if may_be_list { commas.is_single } else { commas.is_sure };
+    let sure = |evidence: fn(&TypeInference) -> CommaEvidence| {
+        non_empty().filter(|inference| !inference.float).any(|inference| is_sure(evidence(inference)))
+    };
+    let decimals = sure(|inference| inference.decimals);
+    // A column with decimal points shows that commas are not the table's decimal separator.
+    let points = non_empty().any(|inference| inference.float && !inference.decimals.all);
+    match (options.decimal, options.thousands) {
+        (None, None) if decimals && !points => out.decimal = Some(','),
+        (None | Some('.'), None) if sure(|inference| inference.groups) && !decimals => out.thousands = Some(','),
+        _ => {}
+    }
+    if out.decimal == Some(',') && out.thousands.is_none() {
+        let has_points = |inference: &TypeInference| inference.seen && inference.float && !inference.decimals.all;
+        let columns =
+            names.iter().zip(inferences).filter(|(name, inference)| has_points(inference) && !out.points.contains(name));
+        let columns: Vec<String> = columns.map(|(name, _)| name.clone()).collect();
+        out.points.extend(columns);
+    }
+    if options.dates.is_none() {
+        let only =
+            |evidence: fn(DateEvidence) -> bool| non_empty().any(|inference| inference.days.turned && evidence(inference.days));
+        out.dates = match (only(|d| d.dmy && !d.mdy), only(|d| d.mdy && !d.dmy)) {
+            (true, false) => Some(DateOrder::Dmy),
+            (false, true) => Some(DateOrder::Mdy),
+            _ => None,
+        };
+    }
+    out
+}
+
+/// Returns a warning for each column whose points are read as thousands separators only because the table uses decimal
+/// commas.
+pub(in crate::text) fn thousands_point_warnings(
+    options: &CsvOptions,
+    names: &[String],
+    inferences: &[TypeInference],
+) -> Vec<String> {
+    if !options.lenient
+        || options.decimal != Some(',')
+        || inferences.iter().any(|inference| inference.decimals.all && inference.both)
+    {
+        return Vec::new();
+    }
+    let columns = names
+        .iter()
+        .zip(inferences)
+        .filter(|(name, inference)| inference.float && inference.decimals.all && !options.points.contains(name));
+    let warning_for = |(name, inference): (&String, &TypeInference)| {
+        let example = inference.pointed.as_ref()?;
+        let parsed = example.replace('.', "");
+        Some(format!(
+            "column `{name}`: `{example}` is read as {parsed} because the table uses decimal commas; if the point is a \
+             decimal point, set `csv: {{points: {name}}}`"
+        ))
+    };
+    columns.filter_map(warning_for).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::StringArray;
+    use arrow::datatypes::DataType;
+
+    use super::*;
+
+    fn names() -> [String; 1] {
+        ["c".to_owned()]
+    }
+
+    /// In a comma-delimited file, a comma inside a field may separate the items of a list.
+    #[test]
+    fn ambiguous_lists_in_comma_delimited_files_stay_strings() {
+        let commas = CsvOptions { lenient: true, delimiter: Some(','), ..CsvOptions::default() };
+        for (values, expected) in [
+            (["3,7", "1,2"], DataType::Utf8),
+            (["101,202,303", "404"], DataType::Utf8),
+            (["1,234,567", "404"], DataType::Float64),
+            (["1,234.50", "4"], DataType::Float64),
+            (["1.234,50", "4"], DataType::Float64),
+        ] {
+            let mut guess = TypeInference::default();
+            guess.observe_batch(&StringArray::from(values.to_vec()), &commas);
+            let options = infer_locale(&commas, &names(), std::slice::from_ref(&guess));
+            assert_eq!(guess.data_type(&options), expected, "{values:?}");
+        }
+    }
+
+    #[test]
+    fn unambiguous_points_stay_decimal_with_decimal_commas() {
+        let given = CsvOptions { lenient: true, decimal: Some(','), ..CsvOptions::default() };
+        let count_points_and_warnings = |value: &str| {
+            let mut guess = TypeInference::default();
+            guess.observe_batch(&StringArray::from(vec![value]), &given);
+            let options = infer_locale(&given, &names(), std::slice::from_ref(&guess));
+            (options.points.len(), thousands_point_warnings(&options, &names(), &[guess]).len())
+        };
+        assert_eq!(
+            [
+                count_points_and_warnings("48.13"),
+                count_points_and_warnings("48.137"),
+                count_points_and_warnings("48"),
+                count_points_and_warnings("1.234,5")
+            ],
+            [(1, 0), (0, 1), (0, 0), (0, 0)]
+        );
+    }
+}

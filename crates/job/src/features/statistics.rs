@@ -1,0 +1,468 @@
+//! Training statistics for fitting feature steps: the statistics that a step can request, and validated access to the
+//! results by column.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use sheaf_learn::eigen::eigendecompose;
+use sheaf_learn::linalg::SymmetricMatrix;
+use sheaf_learn::shard::DataSplit;
+use sheaf_learn::statistics::category_targets::{CategoryTargetsOutput, ColumnTargets};
+use sheaf_learn::statistics::covariance::CovarianceOutput;
+use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
+use sheaf_learn::statistics::power::{ColumnPower, PowerOutput, PowerTransformFamily};
+use sheaf_learn::statistics::quantiles::{ColumnQuantiles, QuantilesOutput};
+use sheaf_learn::statistics::relations::{RelationsOutput, TargetRelation};
+use sheaf_learn::statistics::vocabulary::VocabularyOutput;
+use sheaf_learn::statistics::word_vectors::{self, Word2VecParams, WordVectorsOutput};
+use sheaf_learn::statistics::words::{ColumnWords, TermSelection, WordsOutput};
+
+use super::steps::target_encode;
+
+/// An error in fitting a feature step. Retrying does not help.
+#[derive(Debug, thiserror::Error)]
+pub enum FeatureFitError {
+    /// The data is unsuitable. The message names the column and the fix.
+    #[error("{0}")]
+    Data(String),
+    /// A statistic's result cannot be decoded, which means that the processes run different versions.
+    #[error("malformed result of `{label}`: {source}")]
+    Result {
+        /// The step or statistic that was computed.
+        label: String,
+        /// The decoding error.
+        source: serde_json::Error,
+    },
+}
+
+/// A per-column statistic of the training rows.
+#[derive(Debug, Clone, PartialEq)]
+pub enum FeatureStatistic {
+    /// Mean, variance, minimum and maximum of numeric columns.
+    Moments,
+    /// Exact quantiles of numeric columns at these probabilities.
+    Quantiles(Vec<f64>),
+    /// The exponent of the power transform that makes a column most nearly normal.
+    Power(PowerTransformFamily),
+    /// Means and covariances of numeric columns.
+    Covariance,
+    /// Association between each column and the target.
+    Relations {
+        /// Maximum number of categories per column.
+        limit: u64,
+        /// Columns that are read as categories.
+        texts: Vec<String>,
+    },
+    /// Distinct values as canonical strings, with their row counts.
+    Values {
+        /// Maximum number of distinct values per column.
+        limit: u64,
+        /// Hint to show if the limit is exceeded.
+        advice: Option<&'static str>,
+    },
+    /// Distinct values, but only for columns that have at most this many.
+    LowCardinalityValues(u64),
+    /// Word embeddings for one text column.
+    WordVectors(Box<Word2VecParams>),
+    /// The vocabulary of text columns.
+    Words(TermSelection),
+    /// Target statistics for each category and cross-fitting fold ([`super::op::CrossFitting`]).
+    Targets {
+        /// Maximum number of distinct values per column.
+        limit: u64,
+        /// Number of folds.
+        folds: u32,
+        /// Seed for assigning rows to folds.
+        seed: u64,
+        /// Start times of the folds in a time-based split.
+        cuts: Vec<i64>,
+    },
+}
+
+impl FeatureStatistic {
+    /// Returns the name and parameters of the distributed algorithm that computes the statistic.
+    pub fn program(&self) -> (&'static str, Value) {
+        match self {
+            FeatureStatistic::Moments => ("moments", json!({})),
+            FeatureStatistic::Quantiles(probabilities) => {
+                ("quantiles", json!({"probabilities": probabilities, "segment": "train"}))
+            }
+            FeatureStatistic::Values { limit, advice: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
+            FeatureStatistic::Values { limit, advice } => {
+                ("vocabulary", json!({"limit": limit, "segment": "train", "advice": advice}))
+            }
+            FeatureStatistic::LowCardinalityValues(limit) => {
+                ("vocabulary", json!({"limit": limit, "segment": "train", "only_few": true}))
+            }
+            FeatureStatistic::WordVectors(asked) => (word_vectors::NAME, json!(asked)),
+            FeatureStatistic::Words(chosen) => ("words", json!(chosen)),
+            FeatureStatistic::Power(family) => ("power", json!({"family": family})),
+            FeatureStatistic::Covariance => ("covariance", json!({})),
+            FeatureStatistic::Relations { limit, .. } => ("relations", json!({"limit": limit})),
+            FeatureStatistic::Targets { limit, folds, seed, cuts } => {
+                ("category_targets", target_encode::params(*limit, *folds, *seed, cuts))
+            }
+        }
+    }
+
+    /// Returns whether the statistic reads `column` as strings.
+    pub fn reads_text(&self, column: &str) -> bool {
+        match self {
+            FeatureStatistic::Values { .. } | FeatureStatistic::Words(_) | FeatureStatistic::Targets { .. } => true,
+            FeatureStatistic::LowCardinalityValues(_) | FeatureStatistic::WordVectors(_) => true,
+            FeatureStatistic::Relations { texts, .. } => texts.iter().any(|text| text == column),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the statistic reads the target, and therefore also weights and row IDs.
+    pub fn reads_target(&self) -> bool {
+        matches!(self, FeatureStatistic::Targets { .. } | FeatureStatistic::Relations { .. })
+    }
+}
+
+/// Moments of a column that has at least one value and no infinite values.
+pub struct FiniteMoments {
+    /// Mean.
+    pub mean: f64,
+    /// Variance, ddof 0.
+    pub variance: f64,
+    /// Minimum.
+    pub min: f64,
+    /// Maximum.
+    pub max: f64,
+}
+
+/// Distinct values of a column.
+pub struct DistinctValueCounts {
+    /// The column.
+    pub name: String,
+    /// Number of rows scanned.
+    pub rows: u64,
+    /// Number of nulls.
+    pub nulls: u64,
+    /// Each value's canonical string and row count, in ascending byte order.
+    pub values: Vec<(String, u64)>,
+}
+
+/// A principal component: its explained variance and its direction.
+pub type PrincipalComponent = (f64, Vec<f64>);
+
+enum StatisticResult {
+    Moments(BTreeMap<String, ColumnMoments>),
+    Quantiles(Vec<ColumnQuantiles>),
+    Values(Vec<DistinctValueCounts>),
+    Words(Vec<ColumnWords>),
+    WordVectors(WordVectorsOutput),
+    Targets(Vec<ColumnTargets>),
+    Power(Vec<ColumnPower>),
+    Covariance(CovarianceOutput),
+    Relations(Vec<(String, TargetRelation)>),
+}
+
+/// The computed statistic for one step, and the warnings raised while fitting the step.
+pub struct StepStatistics<'a> {
+    step_path: &'a str,
+    result: StatisticResult,
+    /// Warnings raised while fitting.
+    pub warnings: Vec<String>,
+}
+
+impl<'a> StepStatistics<'a> {
+    /// Decodes the result of [`FeatureStatistic::program`].
+    ///
+    /// # Errors
+    /// Fails if the result belongs to another algorithm, or if there are no training rows.
+    pub fn read(place: &'a str, statistic: &FeatureStatistic, result: Value) -> Result<Self, FeatureFitError> {
+        let decoded = match statistic {
+            FeatureStatistic::Moments => {
+                StatisticResult::Moments(moments(place, result)?.into_iter().map(|m| (m.name.clone(), m)).collect())
+            }
+            FeatureStatistic::Quantiles(_) => {
+                StatisticResult::Quantiles(decode_result::<QuantilesOutput>(place, result)?.columns)
+            }
+            FeatureStatistic::Values { .. } | FeatureStatistic::LowCardinalityValues(_) => {
+                StatisticResult::Values(vocabulary(place, result)?)
+            }
+            FeatureStatistic::Power(_) => StatisticResult::Power(decode_result::<PowerOutput>(place, result)?.columns),
+            FeatureStatistic::Covariance => StatisticResult::Covariance(decode_result(place, result)?),
+            FeatureStatistic::Relations { .. } => {
+                StatisticResult::Relations(decode_result::<RelationsOutput>(place, result)?.columns)
+            }
+            FeatureStatistic::WordVectors(_) => StatisticResult::WordVectors(decode_result(place, result)?),
+            FeatureStatistic::Words(_) => StatisticResult::Words(decode_result::<WordsOutput>(place, result)?.columns),
+            FeatureStatistic::Targets { .. } => {
+                StatisticResult::Targets(decode_result::<CategoryTargetsOutput>(place, result)?.columns)
+            }
+        };
+        Ok(Self { step_path: place, result: decoded, warnings: Vec::new() })
+    }
+
+    /// Returns the moments of a column.
+    ///
+    /// # Errors
+    /// Fails if the column has no values, or if its values are infinite or too large.
+    pub fn moments(&self, column: &str) -> Result<FiniteMoments, FeatureFitError> {
+        let StatisticResult::Moments(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let m = all.get(column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        if m.infinite > 0 {
+            return Err(infinite(self.step_path, column, m.infinite));
+        }
+        match (m.mean, m.variance, m.min, m.max) {
+            (Some(mean), Some(variance), Some(min), Some(max)) => Ok(FiniteMoments { mean, variance, min, max }),
+            _ if m.missing == m.rows => Err(all_missing(self.step_path, column)),
+            _ => Err(too_large(self.step_path, column)),
+        }
+    }
+
+    /// Returns the quantiles of a column, in the order of the probabilities.
+    ///
+    /// # Errors
+    /// Fails if the column has no values, or if a quantile is infinite.
+    pub fn quantiles(&self, column: &str) -> Result<Vec<f64>, FeatureFitError> {
+        let StatisticResult::Quantiles(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let found = all.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
+        let values: Vec<f64> =
+            found.ok_or_else(|| all_missing(self.step_path, column))?.quantiles.iter().map(|q| q.value).collect();
+        self.ensure_finite(column, &values)?;
+        Ok(values)
+    }
+
+    /// Returns the distinct values of a column.
+    ///
+    /// # Errors
+    /// Fails if the column has no values.
+    pub fn values(&self, column: &str) -> Result<&DistinctValueCounts, FeatureFitError> {
+        let StatisticResult::Values(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let seen = self::find_column(self.step_path, all, column)?;
+        if seen.values.is_empty() { Err(all_missing(self.step_path, column)) } else { Ok(seen) }
+    }
+
+    /// Returns the distinct values of a column in byte order, or an empty list if there are too many.
+    ///
+    /// # Errors
+    /// Fails if the result does not include the column.
+    pub fn low_cardinality_values(&self, column: &str) -> Result<Vec<String>, FeatureFitError> {
+        let StatisticResult::Values(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        Ok(self::find_column(self.step_path, all, column)?.values.iter().map(|(value, _)| value.clone()).collect())
+    }
+
+    /// Returns the fitted power transform of a column.
+    ///
+    /// # Errors
+    /// Fails if the column has no values, or has values outside the transform's domain.
+    pub fn power(&self, column: &str) -> Result<&ColumnPower, FeatureFitError> {
+        let StatisticResult::Power(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if all.is_empty() {
+            return Err(no_training_rows());
+        }
+        let found = all.iter().find(|power| power.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        match (found.odd, found.values) {
+            (0, 0) => Err(all_missing(self.step_path, column)),
+            (0, _) => Ok(found),
+            (odd, _) => Err(FeatureFitError::Data(format!(
+                "{}: column `{column}` has {odd} training rows that cannot be transformed: values must be finite, and \
+                 positive for box-cox (`method: yeo-johnson` also accepts zero and negative values)",
+                self.step_path
+            ))),
+        }
+    }
+
+    /// Returns the column means and the principal components, in order of decreasing variance.
+    ///
+    /// # Errors
+    /// Fails if there are missing or infinite values, or fewer than two rows.
+    pub fn components(&self, columns: &[String]) -> Result<(Vec<f64>, Vec<PrincipalComponent>), FeatureFitError> {
+        let place = |name: &String| match &self.result {
+            StatisticResult::Covariance(found) => found.columns.iter().position(|column| column == name).map(|at| (at, found)),
+            _ => None,
+        };
+        let mut at = Vec::with_capacity(columns.len());
+        for name in columns {
+            let (place, found) = place(name).ok_or_else(|| missing_from_result(self.step_path, name))?;
+            if found.odd[place] > 0 {
+                return Err(FeatureFitError::Data(format!(
+                    "{}: column `{name}` has {} missing or infinite values in the training rows: add an impute step \
+                     before this one",
+                    self.step_path, found.odd[place]
+                )));
+            }
+            at.push(place);
+        }
+        let StatisticResult::Covariance(found) = &self.result else { return Err(no_training_rows()) };
+        if found.rows < 2 || found.means.is_empty() {
+            return Err(if found.rows == 0 {
+                no_training_rows()
+            } else if found.rows == 1 {
+                self.step_error("at least two training rows are required, but there is only one")
+            } else {
+                self.step_error("other columns have missing values: add an impute step before this one")
+            });
+        }
+        if found.products.is_empty() {
+            return Err(too_large(self.step_path, &columns[0]));
+        }
+        let mut products = SymmetricMatrix::new(found.columns.len(), found.products.clone()).select(&at);
+        products.scale(1.0 / (found.rows - 1) as f64);
+        Ok((at.iter().map(|at| found.means[*at]).collect(), eigendecompose(&products)))
+    }
+
+    /// Returns the association between a column and the target.
+    ///
+    /// # Errors
+    /// Fails if there are no training rows.
+    pub fn relation(&self, column: &str) -> Result<&TargetRelation, FeatureFitError> {
+        let StatisticResult::Relations(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if all.is_empty() {
+            return Err(no_training_rows());
+        }
+        all.iter()
+            .find(|(name, _)| name == column)
+            .map(|(_, relation)| relation)
+            .ok_or_else(|| missing_from_result(self.step_path, column))
+    }
+
+    /// Returns an error about the entire step.
+    pub fn step_error(&self, message: &str) -> FeatureFitError {
+        FeatureFitError::Data(format!("{}: {message}", self.step_path))
+    }
+
+    /// Records a warning about the entire step.
+    pub fn warn_step(&mut self, message: &str) {
+        self.warnings.push(format!("{}: {message}", self.step_path));
+    }
+
+    /// Returns the vocabulary of a text column.
+    ///
+    /// # Errors
+    /// Fails if the vocabulary is empty.
+    pub fn words(&self, column: &str) -> Result<&ColumnWords, FeatureFitError> {
+        let StatisticResult::Words(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if all.is_empty() {
+            return Err(no_training_rows());
+        }
+        let words = all.iter().find(|words| words.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        if words.terms.is_empty() {
+            return Err(FeatureFitError::Data(format!(
+                "{}: the vocabulary of column `{column}` is empty after reading {} training texts: lower `min_texts`, or \
+                 check `pattern` and `stop_words`",
+                self.step_path, words.texts
+            )));
+        }
+        Ok(words)
+    }
+
+    /// Returns the word embeddings of a column.
+    ///
+    /// # Errors
+    /// Fails if the vocabulary is empty.
+    pub fn word_vectors(&self, column: &str) -> Result<&WordVectorsOutput, FeatureFitError> {
+        let StatisticResult::WordVectors(found) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if found.vectors.words().is_empty() {
+            return Err(self.step_error(&format!(
+                "the vocabulary of column `{column}` is empty: lower `min_count`, or check `pattern` and `stop_words`"
+            )));
+        }
+        Ok(found)
+    }
+
+    /// Returns the target statistics for each category of a column.
+    ///
+    /// # Errors
+    /// Fails if there are no training rows.
+    pub fn targets(&self, column: &str) -> Result<&ColumnTargets, FeatureFitError> {
+        let StatisticResult::Targets(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if all.is_empty() {
+            return Err(no_training_rows());
+        }
+        all.iter().find(|targets| targets.name == column).ok_or_else(|| missing_from_result(self.step_path, column))
+    }
+
+    /// Checks that fitted constants are finite, so that they can be stored in a pipeline.
+    ///
+    /// # Errors
+    /// Fails if a constant is infinite or NaN.
+    pub fn ensure_finite(&self, column: &str, constants: &[f64]) -> Result<(), FeatureFitError> {
+        if constants.iter().all(|c| c.is_finite()) { Ok(()) } else { Err(too_large(self.step_path, column)) }
+    }
+
+    /// Records a warning about a column.
+    pub fn warn(&mut self, column: &str, message: &str) {
+        self.warnings.push(format!("{}: column `{column}` {message}", self.step_path));
+    }
+}
+
+/// Deserializes the result of a distributed algorithm.
+///
+/// # Errors
+/// Fails if the result is not a valid `T`.
+pub fn decode_result<T: DeserializeOwned>(label: &str, result: Value) -> Result<T, FeatureFitError> {
+    serde_json::from_value(result).map_err(|source| FeatureFitError::Result { label: label.to_string(), source })
+}
+
+/// Decodes the moments of the training split.
+fn moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, FeatureFitError> {
+    let mut output: MomentsOutput = decode_result(label, result)?;
+    output.segments.remove(DataSplit::Train.name()).ok_or_else(no_training_rows)
+}
+
+/// Decodes the distinct values of each column.
+///
+/// # Errors
+/// Fails if no rows were scanned.
+pub fn vocabulary(label: &str, result: Value) -> Result<Vec<DistinctValueCounts>, FeatureFitError> {
+    let output: VocabularyOutput = decode_result(label, result)?;
+    if output.columns.is_empty() {
+        return Err(no_training_rows());
+    }
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    let seen = output.columns.into_iter().map(|c| DistinctValueCounts {
+        name: c.name,
+        rows: c.rows,
+        nulls: c.nulls,
+        values: c.values.into_iter().map(|e| (text(e.value.0), e.count)).collect(),
+    });
+    Ok(seen.collect())
+}
+
+/// Finds the distinct values of one column.
+///
+/// # Errors
+/// Fails if the column is absent, which means that the processes run different versions.
+pub fn find_column<'a>(
+    place: &str,
+    all: &'a [DistinctValueCounts],
+    name: &str,
+) -> Result<&'a DistinctValueCounts, FeatureFitError> {
+    all.iter().find(|s| s.name == name).ok_or_else(|| missing_from_result(place, name))
+}
+
+fn all_missing(place: &str, column: &str) -> FeatureFitError {
+    FeatureFitError::Data(format!(
+        "{place}: column `{column}` has no value in any training row; drop it, list it in columns.ignore, or impute a constant"
+    ))
+}
+
+fn infinite(place: &str, column: &str, rows: u64) -> FeatureFitError {
+    FeatureFitError::Data(format!(
+        "{place}: column `{column}` is infinite in {rows} training rows; replace these values in a sql step before it"
+    ))
+}
+
+fn too_large(place: &str, column: &str) -> FeatureFitError {
+    FeatureFitError::Data(format!(
+        "{place}: the values of column `{column}` are too large or too close together for 64-bit floats; rescale it in a sql step"
+    ))
+}
+
+/// Returns the error for an empty training split.
+pub fn no_training_rows() -> FeatureFitError {
+    FeatureFitError::Data("the training split has no rows; check `split` and the result of `prepare`".into())
+}
+
+fn missing_from_result(place: &str, column: &str) -> FeatureFitError {
+    FeatureFitError::Data(format!(
+        "{place}: column `{column}` is missing from the result; the coordinator and the workers run different versions"
+    ))
+}

@@ -1,0 +1,185 @@
+//! The step inputs and partial results that the coordinator and the workers exchange while they train a linear model.
+
+use serde::{Deserialize, Serialize};
+
+use super::scaling::{FeatureScaling, numeric_feature_mask};
+use crate::algorithm::MergeablePartial;
+use crate::kernels::DesignStatistics;
+use crate::shard::EncodedSchema;
+
+/// The input of one step.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum GlmStepInput {
+    /// The statistics pass.
+    Survey,
+    /// Computes the loss and gradient at a point.
+    Gradient(LinearFunction),
+    /// Computes the loss, gradient and Hessian at a point, with respect to the standardized features.
+    SecondOrder {
+        /// The point.
+        point: LinearFunction,
+        /// The value subtracted from each feature.
+        centre: Vec<f64>,
+        /// The factor applied after centering.
+        factor: Vec<f64>,
+    },
+}
+
+/// A linear function of the stored columns.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LinearFunction {
+    /// The intercept.
+    pub intercept: f64,
+    /// The value subtracted from each numeric feature. Other features are not shifted and have no entry.
+    pub shift: Vec<f64>,
+    /// The coefficient of each feature index, applied after the shift.
+    pub weight: Vec<f64>,
+    /// The weight multipliers of the two classes.
+    pub class_weight: Option<[f64; 2]>,
+}
+
+impl LinearFunction {
+    /// Converts coefficients of standardized features to a function of the stored columns. The centers of categorical
+    /// and sparse features are folded into the intercept, so that their zeros cost nothing.
+    pub fn from_standardized(schema: &EncodedSchema, scaling: &FeatureScaling, mut intercept: f64, coefficients: &[f64]) -> Self {
+        let weight: Vec<f64> = coefficients.iter().zip(&scaling.factor).map(|(b, f)| b * f).collect();
+        let mut shift = Vec::new();
+        for (j, numeric) in numeric_feature_mask(schema).into_iter().enumerate() {
+            if numeric {
+                shift.push(scaling.centre[j]);
+            } else {
+                intercept -= scaling.centre[j] * weight[j];
+            }
+        }
+        Self { intercept, shift, weight, class_weight: scaling.class_weight }
+    }
+
+    /// Returns the shift of every feature index, or `None` if the number of shifts does not match the number of numeric
+    /// features.
+    pub fn expand_shifts(&self, numeric: &[bool]) -> Option<Vec<f64>> {
+        let mut numeric_shifts = self.shift.iter();
+        let mut shifts = vec![0.0; numeric.len()];
+        for (shift, _) in shifts.iter_mut().zip(numeric).filter(|(_, numeric)| **numeric) {
+            *shift = *numeric_shifts.next()?;
+        }
+        numeric_shifts.next().is_none().then_some(shifts)
+    }
+}
+
+/// The partial result of one step. Below, w is the row weight, r the weighted residual, c the weighted second
+/// derivative, and t the standardized features.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum GlmPartial {
+    /// The dataset statistics.
+    Survey(DesignStatistics),
+    /// The sums for the loss and the gradient.
+    Gradient {
+        /// Σ w·loss.
+        loss: f64,
+        /// Σ r.
+        residual: f64,
+        /// Σ r·x.
+        sums: Vec<f64>,
+    },
+    /// Sums of loss, gradient and packed Hessian of `[1, t]`.
+    SecondOrder {
+        /// Σ w·loss.
+        loss: f64,
+        /// Σ r·t.
+        gradient: Vec<f64>,
+        /// Σ c·t t'.
+        hessian: Vec<f64>,
+    },
+    /// The shard does not match the schema.
+    Fault(String),
+}
+
+impl GlmPartial {
+    /// Returns whether the partial matches a schema with this many columns and feature indices.
+    pub fn matches_dimensions(&self, columns: usize, slots: usize) -> bool {
+        let side = slots + 1;
+        match self {
+            GlmPartial::Survey(s) => {
+                let dense = s.low.len();
+                let moments = s.classes.iter().all(|c| [c.mean.len(), c.deviation.len()] == [dense + 1; 2]);
+                let sparse =
+                    s.sparse.iter().all(|sums| dense + sums.linear.len() == slots && dense + sums.squares.len() == slots);
+                moments && sparse && !s.sparse.is_empty() && [s.high.len(), s.bad_values.len()] == [dense, columns]
+            }
+            GlmPartial::Gradient { sums, .. } => sums.len() == slots,
+            GlmPartial::SecondOrder { gradient, hessian, .. } => gradient.len() == side && hessian.len() == side * (side + 1) / 2,
+            GlmPartial::Fault(_) => true,
+        }
+    }
+
+    /// Returns whether both partials belong to the same kind of step and the same schema.
+    fn is_compatible_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (GlmPartial::Survey(a), GlmPartial::Survey(b)) => {
+                let slots = a.low.len() + a.sparse.first().map_or(0, |sums| sums.linear.len());
+                [a.classes.len(), a.sparse.len(), a.low.len()] == [b.classes.len(), b.sparse.len(), b.low.len()]
+                    && other.matches_dimensions(a.bad_values.len(), slots)
+            }
+            (GlmPartial::Gradient { sums, .. }, GlmPartial::Gradient { .. }) => other.matches_dimensions(0, sums.len()),
+            (GlmPartial::SecondOrder { gradient, hessian, .. }, GlmPartial::SecondOrder { gradient: g, hessian: h, .. }) => {
+                (gradient.len(), hessian.len()) == (g.len(), h.len())
+            }
+            (GlmPartial::Fault(_), _) | (_, GlmPartial::Fault(_)) => true,
+            _ => false,
+        }
+    }
+}
+
+impl MergeablePartial for GlmPartial {
+    fn merge(&mut self, right: Self) {
+        let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
+        if !self.is_compatible_with(&right) {
+            *self = GlmPartial::Fault("cannot merge partial results from different steps".into());
+            return;
+        }
+        match (&mut *self, right) {
+            (GlmPartial::Fault(_), _) => {}
+            (_, GlmPartial::Fault(fault)) => *self = GlmPartial::Fault(fault),
+            (GlmPartial::Survey(a), GlmPartial::Survey(b)) => a.merge(b),
+            (GlmPartial::Gradient { loss, residual, sums }, GlmPartial::Gradient { loss: l, residual: r, sums: s }) => {
+                *loss += l;
+                *residual += r;
+                add(sums, s);
+            }
+            (
+                GlmPartial::SecondOrder { loss, gradient, hessian },
+                GlmPartial::SecondOrder { loss: l, gradient: g, hessian: h },
+            ) => {
+                *loss += l;
+                add(gradient, g);
+                add(hessian, h);
+            }
+            _ => *self = GlmPartial::Fault("cannot merge partial results from different steps".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merging_partials_of_different_schemas_gives_an_error() {
+        let gradient = |n: usize| GlmPartial::Gradient { loss: 1.0, residual: 2.0, sums: vec![3.0; n] };
+        let second = |n: usize| GlmPartial::SecondOrder {
+            loss: 1.0,
+            gradient: vec![2.0; n + 1],
+            hessian: vec![3.0; (n + 1) * (n + 2) / 2],
+        };
+        for (mut left, right) in [(gradient(2), gradient(3)), (second(3), second(2)), (gradient(2), second(2))] {
+            left.merge(right);
+            assert!(matches!(left, GlmPartial::Fault(_)), "{left:?}");
+            assert!(left.matches_dimensions(7, 7));
+        }
+        let mut left = second(2);
+        left.merge(second(2));
+        assert!(left.matches_dimensions(2, 2) && !left.matches_dimensions(2, 3), "{left:?}");
+        left.merge(GlmPartial::Fault("odd".into()));
+        assert_eq!(left, GlmPartial::Fault("odd".into()));
+    }
+}

@@ -1,0 +1,155 @@
+//! The Hessian of multinomial logistic regression, estimated from a sample of the rows. It preconditions the final
+//! L-BFGS steps.
+
+use crate::kernels::{self, AffineTransform, CHUNK, DesignMatrix, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
+use crate::linalg::SymmetricMatrix;
+use crate::math;
+
+/// The ridge added to the diagonal, relative to its mean. Without it the Hessian is singular, because shifting all
+/// classes equally does not change the loss.
+const RIDGE: f64 = 1e-6;
+
+/// The class index and weight (1 if absent) of each row, and the weight multiplier of each class.
+#[derive(Clone, Copy)]
+pub(super) struct ClassTargets<'a> {
+    pub target: &'a [f64],
+    pub weight: Option<&'a [f64]>,
+    pub factors: &'a [f64],
+}
+
+/// Computes the Hessian sums over every `stride`-th chunk of rows.
+///
+/// Returns Σ weight and, for each pair of classes k ≤ l, Σ weight · p_k · ([k = l] − p_l) · t t' over the columns `[1,
+/// t_1 … t_p]`, as an upper triangle in row-major order.
+pub(super) fn compute_hessian_sums(
+    level: SimdLevel,
+    design: &DesignMatrix<'_>,
+    functions: &[LinearPredictor<'_>],
+    affine: AffineTransform<'_>,
+    classes: ClassTargets<'_>,
+    stride: usize,
+) -> (f64, Vec<f64>) {
+    let triangle = (design.width + 1) * (design.width + 2) / 2;
+    let mut sums = vec![0.0; functions.len() * (functions.len() + 1) / 2 * triangle];
+    let (mut total, zeros) = (0.0, vec![0.0; design.width]);
+    for at in (0..design.rows).step_by(stride * CHUNK) {
+        let rows = at..design.rows.min(at + CHUNK);
+        let part = design.slice(rows.clone());
+        let (probabilities, weights) = class_probabilities(level, &part, functions, classes, rows.start);
+        total += weights.iter().sum::<f64>();
+        let pairs = (0..functions.len()).flat_map(|k| (k..functions.len()).map(move |l| (k, l)));
+        for ((k, l), sums) in pairs.zip(sums.chunks_exact_mut(triangle)) {
+            let other = |p: f64| if k == l { 1.0 - p } else { p };
+            let both = probabilities[k].iter().zip(&probabilities[l]).zip(&weights);
+            let weight: Vec<f64> = both.map(|((p, q), w)| w * p * other(*q)).collect();
+            let rows = RowTargets { target: &vec![0.0; part.rows], weight: Some(&weight), offset: None, class_weight: None };
+            let linear = LinearPredictor { intercept: 0.0, shift: &zeros, weight: &zeros };
+            // The second derivative of the squared loss is the row weight, so its kernel computes the weighted Gram
+            // matrix.
+            let block = kernels::second_order(level, GlmLoss::Squared, &part, linear, affine, rows).hessian;
+            let sign = if k == l { 1.0 } else { -1.0 };
+            sums.iter_mut().zip(block).for_each(|(sum, x)| *sum += sign * x);
+        }
+    }
+    (total, sums)
+}
+
+/// Returns the probabilities of each class for a chunk of rows that starts at row `first`, and the weights of those
+/// rows.
+fn class_probabilities(
+    level: SimdLevel,
+    part: &DesignMatrix<'_>,
+    functions: &[LinearPredictor<'_>],
+    classes: ClassTargets<'_>,
+    first: usize,
+) -> (Vec<Vec<f64>>, Vec<f64>) {
+    let mut margins = vec![vec![0.0; part.rows]; functions.len()];
+    for (function, out) in functions.iter().zip(&mut margins) {
+        kernels::margins(level, part, *function, None, out);
+    }
+    for row in 0..part.rows {
+        let max_margin = margins.iter().map(|margins| margins[row]).fold(f64::NEG_INFINITY, f64::max);
+        margins.iter_mut().for_each(|margins| margins[row] = math::exp(margins[row] - max_margin));
+        let sum: f64 = margins.iter().map(|margins| margins[row]).sum();
+        margins.iter_mut().for_each(|margins| margins[row] /= sum);
+    }
+    let weight = |row: usize| classes.weight.map_or(1.0, |w| w[row]) * classes.factors[classes.target[row] as usize];
+    (margins, (first..first + part.rows).map(weight).collect())
+}
+
+/// Assembles the Hessian of all coordinates, ordered by class, and adds `l2` to its diagonal. Each class has an
+/// intercept coordinate if `has_intercept` is set.
+pub(super) fn assemble_hessian(
+    classes: usize,
+    has_intercept: bool,
+    l2: &[f64],
+    (weight, sums): (f64, &[f64]),
+) -> SymmetricMatrix {
+    let side = l2.len() / classes;
+    let (columns, skipped) = (side + usize::from(!has_intercept), usize::from(!has_intercept));
+    let blocks: Vec<SymmetricMatrix> =
+        sums.chunks_exact(columns * (columns + 1) / 2).map(|packed| SymmetricMatrix::new(columns, packed.to_vec())).collect();
+    // The blocks are stored for each class k and each class l ≥ k.
+    let block = |k: usize, l: usize| &blocks[k * classes - k * (k + 1) / 2 + l];
+    let value = |i: usize, j: usize| block(i / side, j / side).at(i % side + skipped, j % side + skipped) / weight;
+    let mut out = SymmetricMatrix::new(
+        l2.len(),
+        (0..l2.len()).flat_map(|i| (i..l2.len()).map(move |j| (i, j))).map(|(i, j)| value(i, j)).collect(),
+    );
+    let mean = (0..l2.len()).map(|i| out.at(i, i)).sum::<f64>() / l2.len() as f64;
+    l2.iter().enumerate().for_each(|(i, l2)| out.add_diagonal(i, l2 + RIDGE * mean));
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
+
+    /// Compares the Hessian with central differences of the gradient.
+    #[test]
+    fn hessian_matches_finite_differences_of_the_gradient() {
+        let rows = 700;
+        let value = |i: usize, j: usize| ((i * 7_919 + j * 104_729) % 1_009) as f64 / 500.0 - 1.0;
+        let feature = |j: usize| EncodedFeature { name: j.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let schema =
+            EncodedSchema { features: (0..2).map(feature).collect(), classes: ["a", "b", "c"].map(String::from).to_vec() };
+        let columns = (0..2).map(|j| EncodedColumn::F64((0..rows).map(|i| value(i, j)).collect())).collect();
+        let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
+        let design = DesignMatrix::new(&schema, &shard, 0..rows).unwrap();
+        let target: Vec<f64> = (0..rows).map(|i| ((i * 31) % 3) as f64).collect();
+        let weight: Vec<f64> = (0..rows).map(|i| 0.5 + (i % 5) as f64).collect();
+        let factors = [1.0, 2.0, 0.5];
+        let (level, shift) = (SimdLevel::detect(), [0.0; 2]);
+        let with = |point: &[f64; 9], then: &mut dyn FnMut(&[LinearPredictor<'_>])| {
+            let functions: Vec<LinearPredictor<'_>> =
+                point.chunks(3).map(|own| LinearPredictor { intercept: own[0], shift: &shift, weight: &own[1..] }).collect();
+            then(&functions);
+        };
+        let gradient = |point: &[f64; 9]| {
+            let mut out = Vec::new();
+            with(point, &mut |functions| {
+                let found = kernels::softmax(level, &design, functions, &target, Some(&weight), &factors, 1);
+                let slopes = found.residuals.iter().zip(found.sums.chunks(2));
+                out = slopes.flat_map(|(r, sums)| [*r, sums[0], sums[1]]).map(|x| x / found.weight).collect();
+            });
+            out
+        };
+        let point = [0.3, -0.4, 0.9, -0.2, 0.5, 0.1, 0.0, 0.7, -0.6];
+        let affine = AffineTransform { shift: &shift, scale: &[1.0; 2] };
+        let classes = ClassTargets { target: &target, weight: Some(&weight), factors: &factors };
+        let mut found = None;
+        with(&point, &mut |functions| found = Some(compute_hessian_sums(level, &design, functions, affine, classes, 1)));
+        let (total, sums) = found.unwrap();
+        let matrix = assemble_hessian(3, true, &[0.0; 9], (total, &sums));
+        for i in 0..9 {
+            let moved = |by: f64| std::array::from_fn(|j| point[j] + if i == j { by } else { 0.0 });
+            let (up, down) = (gradient(&moved(1e-5)), gradient(&moved(-1e-5)));
+            for j in 0..9 {
+                let want = (up[j] - down[j]) / 2e-5;
+                assert!((matrix.at(i, j) - want).abs() < 1e-5, "{i} {j}: {} and {want}", matrix.at(i, j));
+            }
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! Squared Euclidean distances between rows and cluster centers, on the scale of the schema.
+//!
+//! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
+//! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
+
+use crate::algorithms::scaling::numeric_feature_mask;
+use crate::kernels::design::DesignColumn;
+use crate::kernels::simd::{SimdKernel, prefetch};
+use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
+use crate::model::feature_shifts_and_scales;
+use crate::shard::EncodedSchema;
+use crate::sparse_entry::SparseEntry;
+
+/// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
+const PREFETCH_ROWS: usize = 16 * LANES;
+
+/// A block of rows in column-major layout: for each feature index, one value per row.
+pub(crate) type DenseRowBlock = [[f64; LANES]];
+
+/// The points of a block of rows.
+#[derive(Clone, Copy)]
+pub(crate) enum PointBlock<'a> {
+    /// All coordinates, relative to the origin.
+    Dense(&'a DenseRowBlock),
+    /// The rows from `first` on of a design matrix whose columns are all sparse.
+    Sparse { design: &'a DesignMatrix<'a>, first: usize },
+}
+
+impl PointBlock<'_> {
+    /// Calls `visit` with the feature index and the value of each coordinate of a row. It may skip zeros.
+    #[inline(always)]
+    pub(crate) fn for_each_coordinate(self, lane: usize, mut visit: impl FnMut(usize, f64)) {
+        match self {
+            Self::Dense(block) => block.iter().enumerate().for_each(|(slot, line)| visit(slot, line[lane])),
+            Self::Sparse { design, first } => design.for_each_entry(first + lane, visit),
+        }
+    }
+
+    /// Returns the point of a row.
+    pub(crate) fn point(self, origin: &[f64], lane: usize) -> Vec<f64> {
+        let mut point = origin.to_vec();
+        self.for_each_coordinate(lane, |slot, value| point[slot] += value);
+        point
+    }
+}
+
+/// The transform from stored columns to points.
+pub(crate) struct FeatureSpace {
+    shift: Vec<f64>,
+    scale: Vec<f64>,
+    is_number: Vec<bool>,
+}
+
+impl FeatureSpace {
+    pub(crate) fn from_schema(schema: &EncodedSchema) -> Self {
+        let (shift, scale) = feature_shifts_and_scales(schema);
+        Self { shift, scale, is_number: numeric_feature_mask(schema) }
+    }
+
+    /// Returns the number of coordinates of a point.
+    pub(crate) fn width(&self) -> usize {
+        self.scale.len()
+    }
+
+    /// Returns the mean of the concatenated centers, with 0 for non-numeric features.
+    pub(crate) fn mean_center(&self, centers: &[f64]) -> Vec<f64> {
+        let mut origin = vec![0.0; self.width()];
+        for centre in centers.chunks_exact(self.width()) {
+            origin.iter_mut().zip(centre).zip(&self.is_number).filter(|(_, number)| **number).for_each(|((o, c), _)| *o += c);
+        }
+        let count = (centers.len() / self.width()).max(1) as f64;
+        origin.iter_mut().for_each(|o| *o /= count);
+        origin
+    }
+
+    /// Calls `visit` for each block of rows, with the index of its first row, its number of rows, their points relative
+    /// to `origin`, and their squared distances to each of the concatenated `centers`. Lanes beyond the last row are
+    /// unspecified.
+    ///
+    /// # Panics
+    /// Panics if the design matrix has no features, or a different number than this space.
+    pub(crate) fn for_each_block(
+        &self,
+        level: SimdLevel,
+        design: &DesignMatrix<'_>,
+        (centers, origin): (&[f64], &[f64]),
+        visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
+    ) {
+        assert!(design.width == self.width() && design.width > 0, "the design matrix must match the feature space");
+        let centers = PackedCenters::new(centers, origin);
+        if design.is_all_sparse() {
+            return super::sparse::for_each_block(design, &centers, visit);
+        }
+        level.run(DistanceKernel { space: self, design, origin, centers, visit });
+    }
+
+    /// Fills `block` with the points of `rows` rows from `at` on, relative to `origin`. The origin must be 0 for
+    /// non-numeric features.
+    #[inline(always)]
+    pub(super) fn fill_block(
+        &self,
+        design: &DesignMatrix<'_>,
+        origin: &[f64],
+        at: usize,
+        rows: usize,
+        block: &mut DenseRowBlock,
+    ) {
+        for &(slot, term) in &design.terms {
+            let transform = |x: f64| (x - self.shift[slot]) * self.scale[slot] - origin[slot];
+            match term {
+                DesignColumn::F32(x) => {
+                    prefetch(x.as_ptr().wrapping_add(at + PREFETCH_ROWS));
+                    block[slot].iter_mut().zip(&x[at..at + rows]).for_each(|(t, x)| *t = transform(f64::from(*x)));
+                }
+                DesignColumn::F64(x) => block[slot].iter_mut().zip(&x[at..at + rows]).for_each(|(t, x)| *t = transform(*x)),
+                DesignColumn::Code { codes, slots } => {
+                    block[slot..slot + slots].fill([0.0; LANES]);
+                    for (row, code) in codes[at..at + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < slots) {
+                        block[slot + *code as usize][row] = 1.0;
+                    }
+                }
+                DesignColumn::Sparse { offsets, entries, slots } => {
+                    expand_sparse(&offsets[at..=at + rows], entries, &mut block[slot..slot + slots]);
+                }
+                DesignColumn::Packed { offsets, entries, slots } => {
+                    expand_sparse(&offsets[at..=at + rows], entries, &mut block[slot..slot + slots]);
+                }
+            }
+        }
+    }
+}
+
+/// Expands the rows of a sparse column into a dense block.
+#[inline(always)]
+fn expand_sparse(offsets: &[u32], entries: &[impl SparseEntry], block: &mut [[f64; LANES]]) {
+    block.fill([0.0; LANES]);
+    for (row, ends) in offsets.windows(2).enumerate() {
+        for entry in &entries[ends[0] as usize..ends[1] as usize] {
+            block[entry.slot()][row] = entry.value();
+        }
+    }
+}
+
+/// Centers relative to the origin, packed in groups whose distances are computed together.
+pub(super) struct PackedCenters {
+    pub(super) count: usize,
+    width: usize,
+    /// For each group and each feature index, the coordinates of the group's centers.
+    packed: Vec<[f64; PackedCenters::GROUP_SIZE]>,
+    /// ‖c‖²/2 of each center.
+    pub(super) half_norms: Vec<[f64; PackedCenters::GROUP_SIZE]>,
+}
+
+impl PackedCenters {
+    pub(super) const GROUP_SIZE: usize = 4;
+
+    /// Packs concatenated centers, each of which has the length of `origin`.
+    pub(super) fn new(centers: &[f64], origin: &[f64]) -> Self {
+        let width = origin.len();
+        let count = centers.len() / width;
+        let groups = count.div_ceil(Self::GROUP_SIZE);
+        let mut packed = vec![[0.0; Self::GROUP_SIZE]; groups * width];
+        let mut halves = vec![[0.0; Self::GROUP_SIZE]; groups];
+        for (at, centre) in centers.chunks_exact(width).enumerate() {
+            let (group, position) = (at / Self::GROUP_SIZE, at % Self::GROUP_SIZE);
+            for (slot, (c, o)) in centre.iter().zip(origin).enumerate() {
+                packed[group * width + slot][position] = c - o;
+                halves[group][position] += 0.5 * (c - o) * (c - o);
+            }
+        }
+        Self { count, width, packed, half_norms: halves }
+    }
+
+    /// Returns the coordinates of a group of centers for one feature index.
+    pub(super) fn coordinates(&self, group: usize, slot: usize) -> [f64; Self::GROUP_SIZE] {
+        self.packed[group * self.width + slot]
+    }
+
+    /// Computes ‖c‖²/2 − x·c for a block of rows and all centers.
+    #[inline(always)]
+    pub(super) fn compute_products<V: SimdVector>(&self, block: &DenseRowBlock, out: &mut [[[f64; LANES]; Self::GROUP_SIZE]]) {
+        for ((centres, halves), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
+            group_products::<V>(block, centres, halves, out);
+        }
+    }
+}
+
+struct DistanceKernel<'a, F> {
+    space: &'a FeatureSpace,
+    design: &'a DesignMatrix<'a>,
+    /// The origin that is subtracted from points and centers.
+    origin: &'a [f64],
+    centers: PackedCenters,
+    visit: F,
+}
+
+impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> SimdKernel for DistanceKernel<'_, F> {
+    type Output = ();
+
+    #[inline(always)]
+    fn run<V: SimdVector>(mut self) {
+        let width = self.design.width;
+        let mut block = vec![[0.0; LANES]; width];
+        let mut squares = vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.centers.half_norms.len()];
+        for at in (0..self.design.rows).step_by(LANES) {
+            let rows = LANES.min(self.design.rows - at);
+            self.space.fill_block(self.design, self.origin, at, rows, &mut block);
+            self.centers.compute_products::<V>(&block, &mut squares);
+            let squares = squares.as_flattened_mut();
+            let mut norms = [0.0; LANES];
+            for line in &block {
+                norms.iter_mut().zip(line).for_each(|(norm, x)| *norm += x * x);
+            }
+            for square in squares.iter_mut() {
+                for lane in 0..LANES {
+                    square[lane] = clamp_non_negative(norms[lane] + 2.0 * square[lane]);
+                }
+            }
+            (self.visit)(at, rows, PointBlock::Dense(&block), &squares[..self.centers.count]);
+        }
+    }
+}
+
+/// Clamps a squared distance that rounding made negative to 0. NaN is preserved.
+#[inline(always)]
+pub(super) fn clamp_non_negative(square: f64) -> f64 {
+    if square < 0.0 { 0.0 } else { square }
+}
+
+/// Computes ‖c‖²/2 − x·c for a block of rows and one group of centers.
+#[inline(always)]
+fn group_products<V: SimdVector>(
+    block: &DenseRowBlock,
+    centres: &[[f64; PackedCenters::GROUP_SIZE]],
+    halves: &[f64; PackedCenters::GROUP_SIZE],
+    out: &mut [[f64; LANES]; PackedCenters::GROUP_SIZE],
+) {
+    for part in (0..V::PARTS).step_by(2) {
+        let mut one: [V; PackedCenters::GROUP_SIZE] = std::array::from_fn(|g| V::splat(halves[g]));
+        let mut other = one;
+        for (line, centres) in block.iter().zip(centres) {
+            let (x, y) = (V::load(line, part), V::load(line, part + 1));
+            for g in 0..PackedCenters::GROUP_SIZE {
+                let centre = V::splat(centres[g]);
+                one[g] = one[g].minus(x.times(centre));
+                other[g] = other[g].minus(y.times(centre));
+            }
+        }
+        for g in 0..PackedCenters::GROUP_SIZE {
+            one[g].store(&mut out[g], part);
+            other[g].store(&mut out[g], part + 1);
+        }
+    }
+}
+
+/// Returns the nearest center of each row in a block, and its squared distance. Ties go to the first center. A row with
+/// a missing value gets an infinite distance.
+#[inline(always)]
+pub(crate) fn nearest_centers(squares: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) {
+    let (mut at, mut least) = ([0; LANES], [f64::INFINITY; LANES]);
+    for (centre, squares) in (0u32..).zip(squares) {
+        for lane in 0..LANES {
+            let nearer = squares[lane] < least[lane];
+            at[lane] = if nearer { centre } else { at[lane] };
+            least[lane] = if nearer { squares[lane] } else { least[lane] };
+        }
+    }
+    (at, least)
+}
+
+/// Returns the squared Euclidean distance between two points.
+pub(crate) fn squared_distance(a: &[f64], b: &[f64]) -> f64 {
+    let mut sum = 0.0;
+    for (a, b) in a.iter().zip(b) {
+        sum += (a - b) * (a - b);
+    }
+    sum
+}

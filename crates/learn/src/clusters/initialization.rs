@@ -1,0 +1,231 @@
+//! Center initialization with k-means|| (Bahmani, Moseley, Vattani, Kumar, Vassilvitskii, "Scalable k-means++", 2012).
+//!
+//! A few rounds sample rows that are far from the earlier candidates. Each candidate is then replaced by the mean of
+//! the rows nearest to it, and these weighted points are clustered with k-means++.
+
+use serde::{Deserialize, Serialize};
+
+use super::distances::squared_distance;
+use crate::algorithm::MergeablePartial;
+use crate::math;
+use crate::philox::RandomStream;
+
+/// The approximate budget of arithmetic operations for one assignment pass of all attempts. Larger problems get fewer
+/// attempts.
+const OPERATION_BUDGET: usize = 1 << 29;
+/// The maximum number of k-means++ attempts on the candidates, unless more starts are requested. The best ones are
+/// kept.
+const MAX_ATTEMPTS: usize = 32;
+/// The maximum number of Lloyd iterations on the candidates.
+const REFINEMENT_ITERATIONS: usize = 10;
+
+/// A weighted reservoir sample without replacement, which keeps the rows with the smallest random keys (Efraimidis and
+/// Spirakis, "Weighted random sampling with a reservoir", 2006). The sample does not depend on how the rows are
+/// partitioned.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct WeightedReservoir {
+    most: u32,
+    /// Key and point, ascending by key.
+    points: Vec<(f64, Vec<f64>)>,
+}
+
+impl WeightedReservoir {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { most: capacity as u32, points: Vec::new() }
+    }
+
+    /// Offers a row to the sample, given its weight and a uniform random number in [0, 1).
+    pub(super) fn offer(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
+        let full = self.points.len() == self.most as usize;
+        // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.
+        if full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
+            return;
+        }
+        // A weight of 0 gives an infinite or NaN key, so the row is never sampled.
+        let key = -math::ln(1.0 - uniform) / weight;
+        if !key.is_finite() || full && self.points.last().is_some_and(|(last, _)| *last <= key) {
+            return;
+        }
+        let at = self.points.partition_point(|(other, _)| *other <= key);
+        self.points.insert(at, (key, point()));
+        self.points.truncate(self.most as usize);
+    }
+
+    /// Returns the sampled points, concatenated.
+    pub(super) fn into_points(self) -> Vec<f64> {
+        self.points.into_iter().flat_map(|(_, point)| point).collect()
+    }
+}
+
+impl MergeablePartial for WeightedReservoir {
+    fn merge(&mut self, right: Self) {
+        self.points.extend(right.points);
+        // The sort is stable, so the left side wins ties.
+        self.points.sort_by(|a, b| a.0.total_cmp(&b.0));
+        self.points.truncate(self.most as usize);
+    }
+}
+
+/// Weighted points to be clustered.
+struct WeightedPoints<'a> {
+    coordinates: &'a [f64],
+    weights: &'a [f64],
+    width: usize,
+}
+
+/// Returns the best `starts` sets of `k` concatenated centers from several k-means++ attempts. Returns `None` if fewer
+/// than `k` points have a positive weight.
+pub(super) fn choose_initial_centers(
+    points: &[f64],
+    weights: &[f64],
+    width: usize,
+    k: usize,
+    starts: usize,
+    seed: u64,
+) -> Option<Vec<Vec<f64>>> {
+    if weights.iter().filter(|weight| **weight > 0.0).count() < k {
+        return None;
+    }
+    // Drop the features that are 0 in all points. They do not affect distances, and in a few sparse rows most features
+    // are 0.
+    let is_used = |slot: &usize| *slot == 0 || points[*slot..].iter().step_by(width).any(|x| x.to_bits() != 0);
+    let used: Vec<usize> = (0..width).filter(is_used).collect();
+    let compact: Vec<f64> = points.chunks_exact(width).flat_map(|point| used.iter().map(|slot| point[*slot])).collect();
+    let expand = |centres: Vec<f64>| {
+        let mut out = vec![0.0; k * width];
+        for (out, centre) in out.chunks_exact_mut(width).zip(centres.chunks_exact(used.len())) {
+            used.iter().zip(centre).for_each(|(slot, x)| out[*slot] = *x);
+        }
+        out
+    };
+    let points = WeightedPoints { coordinates: &compact, weights, width: used.len() };
+    let tries = (OPERATION_BUDGET / (weights.len() * k * width).max(1)).clamp(starts, MAX_ATTEMPTS.max(starts));
+    let mut results: Vec<(f64, Vec<f64>)> = (0..tries as u64).map(|attempt| points.cluster(k, seed, attempt)).collect();
+    results.sort_by(|a, b| a.0.total_cmp(&b.0));
+    Some(results.into_iter().take(starts).map(|(_, centres)| expand(centres)).collect())
+}
+
+/// Sets each point that has a positive weight to its weighted sum divided by that weight.
+pub(super) fn move_to_means(points: &mut [f64], sums: &[f64], weights: &[f64], width: usize) {
+    let each = points.chunks_exact_mut(width).zip(sums.chunks_exact(width)).zip(weights);
+    for ((point, sum), weight) in each.filter(|(_, weight)| **weight > 0.0) {
+        point.iter_mut().zip(sum).for_each(|(x, sum)| *x = sum / weight);
+    }
+}
+
+impl WeightedPoints<'_> {
+    fn iter(&self) -> impl Iterator<Item = (&[f64], f64)> {
+        self.coordinates.chunks_exact(self.width).zip(self.weights.iter().copied())
+    }
+
+    /// Runs k-means++ and a few Lloyd iterations. Returns the weighted sum of squared distances, and the centers.
+    fn cluster(&self, k: usize, seed: u64, attempt: u64) -> (f64, Vec<f64>) {
+        let mut centres = self.kmeans_plus_plus(k, seed, attempt);
+        let mut best = self.assign(&centres);
+        for _ in 0..REFINEMENT_ITERATIONS {
+            let (_, sums, weights) = &best;
+            let mut next = centres.clone();
+            move_to_means(&mut next, sums, weights, self.width);
+            let found = self.assign(&next);
+            if found.0 >= best.0 {
+                break;
+            }
+            (centres, best) = (next, found);
+        }
+        (best.0, centres)
+    }
+
+    /// Returns the weighted sum of squared distances to the nearest centers, and for each center the weighted sum and
+    /// total weight of its points.
+    fn assign(&self, centres: &[f64]) -> (f64, Vec<f64>, Vec<f64>) {
+        let (mut total, mut sums, mut weights) = (0.0, vec![0.0; centres.len()], vec![0.0; centres.len() / self.width]);
+        for (point, weight) in self.iter() {
+            let (mut at, mut least) = (0, f64::INFINITY);
+            for (centre, other) in centres.chunks_exact(self.width).enumerate() {
+                let square = squared_distance(point, other);
+                if square < least {
+                    (at, least) = (centre, square);
+                }
+            }
+            total += weight * least;
+            weights[at] += weight;
+            sums[at * self.width..(at + 1) * self.width].iter_mut().zip(point).for_each(|(s, x)| *s += weight * x);
+        }
+        (total, sums, weights)
+    }
+
+    /// Chooses `k` centers with greedy k-means++ (Arthur and Vassilvitskii, 2007). As in scikit-learn, each center is
+    /// the best of several sampled points.
+    fn kmeans_plus_plus(&self, k: usize, seed: u64, attempt: u64) -> Vec<f64> {
+        let trials = 2 + math::ln(k as f64) as u32;
+        let mut centres: Vec<f64> = Vec::with_capacity(k * self.width);
+        let mut nearest_squares: Vec<f64> = vec![1.0; self.weights.len()];
+        for centre in 0..k as u64 {
+            let stream = RandomStream::new(seed, "first centres", attempt, centre);
+            let sampling_weight = |i: usize| self.weights[i] * nearest_squares[i];
+            let total: f64 = (0..nearest_squares.len()).map(sampling_weight).sum();
+            let mut chosen: Option<(f64, usize, Vec<f64>)> = None;
+            for trial in 0..if centre == 0 { 1 } else { trials } {
+                let mut remaining = stream.uniform(u128::from(trial)) * total;
+                // Rounding can leave a remainder after the last point. Fall back to the point with the largest sampling
+                // weight.
+                let index = (0..nearest_squares.len()).find(|i| {
+                    remaining -= sampling_weight(*i);
+                    remaining < 0.0
+                });
+                let index = index.unwrap_or_else(|| {
+                    (0..nearest_squares.len()).max_by(|a, b| sampling_weight(*a).total_cmp(&sampling_weight(*b))).unwrap_or(0)
+                });
+                let point = &self.coordinates[index * self.width..(index + 1) * self.width];
+                let updated_square = |(other, nearest_squares): (&[f64], &f64)| {
+                    let square = squared_distance(point, other);
+                    if centre == 0 || square < *nearest_squares { square } else { *nearest_squares }
+                };
+                let squares: Vec<f64> =
+                    self.coordinates.chunks_exact(self.width).zip(&nearest_squares).map(updated_square).collect();
+                let potential: f64 = squares.iter().zip(self.weights).map(|(s, w)| s * w).sum();
+                if chosen.as_ref().is_none_or(|(best, ..)| potential < *best) {
+                    chosen = Some((potential, index, squares));
+                }
+            }
+            if let Some((_, index, squares)) = chosen {
+                centres.extend_from_slice(&self.coordinates[index * self.width..(index + 1) * self.width]);
+                nearest_squares = squares;
+            }
+        }
+        centres
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reservoir_sample_does_not_depend_on_partitioning() {
+        let offer = |rows: std::ops::Range<usize>| {
+            let mut draw = WeightedReservoir::new(5);
+            let stream = RandomStream::new(1, "test", 0, 0);
+            rows.for_each(|row| draw.offer((row % 3) as f64, stream.uniform(row as u128), || vec![row as f64]));
+            draw
+        };
+        let whole = offer(0..100).into_points();
+        for cut in [1, 40, 99] {
+            let mut parts = offer(0..cut);
+            parts.merge(offer(cut..100));
+            assert_eq!(parts.into_points(), whole);
+        }
+        assert!(whole.len() == 5 && whole.iter().all(|row| row % 3.0 != 0.0), "a weight of 0 is never drawn: {whole:?}");
+    }
+
+    #[test]
+    fn well_separated_clusters_each_get_a_center() {
+        let points: Vec<f64> = (0..30).flat_map(|i| [f64::from(i % 3) * 100.0 + f64::from(i) * 0.01, f64::from(i % 2)]).collect();
+        let found = choose_initial_centers(&points, &[1.0; 30], 2, 3, 2, 7).unwrap_or_default();
+        assert_eq!(found.len(), 2);
+        let mut first: Vec<i64> = found[0].chunks(2).map(|centre| centre[0].round() as i64 / 100).collect();
+        first.sort_unstable();
+        assert_eq!(first, [0, 1, 2]);
+        assert!(choose_initial_centers(&points, &[0.0; 30], 2, 1, 1, 7).is_none());
+    }
+}

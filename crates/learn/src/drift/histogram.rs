@@ -1,0 +1,178 @@
+//! Column histograms for drift detection: a grid of cells that is fixed at training time, and the row counts of its
+//! cells.
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::MergeablePartial;
+use crate::statistics::profile::{ColumnProfile, PROBABILITIES, ProfileValue};
+
+/// The cell boundaries of a histogram.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HistogramGrid {
+    /// Ascending edges of a numeric column. Cell 2i + 1 holds the values equal to edge i, and cell 2i the gap below it.
+    /// The last cell holds the values above all edges.
+    Edges(Vec<f64>),
+    /// Strings in byte order, with one cell each. The last cell holds all other strings.
+    Texts(Vec<String>),
+}
+
+/// The counts of the non-missing values in each cell of a grid.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct CellCounts {
+    /// The number of rows in each cell.
+    pub rows: Vec<u64>,
+    /// The sum of the values in each gap between edges.
+    pub sums: Vec<f64>,
+    /// The minimum and the maximum of a numeric column.
+    pub range: Option<[f64; 2]>,
+}
+
+/// The histogram of a column's training rows.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ColumnDistribution {
+    /// The cell boundaries.
+    pub grid: HistogramGrid,
+    /// The counts of the training rows in each cell.
+    pub cells: CellCounts,
+}
+
+/// Clamps a sum to the finite range, because JSON cannot represent infinity.
+pub(super) fn clamp_to_finite(sum: f64) -> f64 {
+    sum.clamp(f64::MIN, f64::MAX)
+}
+
+impl HistogramGrid {
+    /// Returns zeroed counts for this grid.
+    pub fn empty_counts(&self) -> CellCounts {
+        match self {
+            HistogramGrid::Edges(edges) => {
+                CellCounts { rows: vec![0; 2 * edges.len() + 1], sums: vec![0.0; edges.len() + 1], range: None }
+            }
+            HistogramGrid::Texts(texts) => CellCounts { rows: vec![0; texts.len() + 1], ..CellCounts::default() },
+        }
+    }
+
+    /// Returns the number of rows whose value is not one of the grid's edges or strings.
+    pub fn count_unlisted(&self, cells: &CellCounts) -> u64 {
+        match self {
+            HistogramGrid::Edges(_) => cells.rows.iter().step_by(2).sum(),
+            HistogramGrid::Texts(texts) => cells.rows[texts.len()],
+        }
+    }
+}
+
+impl CellCounts {
+    /// Counts `rows` occurrences of a number. Non-finite values are missing and are not counted.
+    #[inline]
+    pub fn add_number(&mut self, edges: &[f64], value: f64, rows: u64) {
+        if !value.is_finite() {
+            return;
+        }
+        let gap = edges.partition_point(|edge| *edge < value);
+        let is_edge = edges.get(gap) == Some(&value);
+        self.rows[2 * gap + usize::from(is_edge)] += rows;
+        if !is_edge {
+            self.sums[gap] = clamp_to_finite(self.sums[gap] + value * rows as f64);
+        }
+        self.extend_range(value);
+    }
+
+    /// Counts `rows` occurrences of a string.
+    pub fn add_string(&mut self, texts: &[String], value: &[u8], rows: u64) {
+        self.rows[texts.binary_search_by(|text| text.as_bytes().cmp(value)).unwrap_or(texts.len())] += rows;
+    }
+
+    /// Returns the total number of rows in all cells.
+    pub fn total(&self) -> u64 {
+        self.rows.iter().sum()
+    }
+
+    #[inline]
+    fn extend_range(&mut self, value: f64) {
+        let [low, high] = self.range.unwrap_or([value; 2]);
+        self.range = Some([if value < low { value } else { low }, if value > high { value } else { high }]);
+    }
+}
+
+impl MergeablePartial for CellCounts {
+    fn merge(&mut self, right: Self) {
+        self.rows.iter_mut().zip(right.rows).for_each(|(left, right)| *left += right);
+        self.sums.iter_mut().zip(right.sums).for_each(|(left, right)| *left = clamp_to_finite(*left + right));
+        right.range.into_iter().flatten().for_each(|value| self.extend_range(value));
+    }
+}
+
+impl ColumnDistribution {
+    /// Builds a histogram from ascending (value, row count) pairs.
+    ///
+    /// If there are at most `max_edges` distinct values, each becomes an edge. Otherwise the edges are the minimum and
+    /// `max_edges` quantiles.
+    pub fn from_numbers(runs: &[(f64, u64)], max_edges: u64) -> Self {
+        let (total, mut below) = (runs.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
+        let mut edges = Vec::new();
+        for (value, rows) in runs {
+            if runs.len() as u64 <= max_edges || below == 0 || (below + rows) * max_edges / total > below * max_edges / total {
+                edges.push(*value);
+            }
+            below += rows;
+        }
+        edges.dedup();
+        Self::from_edges(edges, runs)
+    }
+
+    /// Builds a histogram from (string, row count) pairs. The `max_strings` most frequent strings get their own cells.
+    pub fn from_strings(runs: &[(Vec<u8>, u64)], max_strings: u64) -> Self {
+        let mut frequent: Vec<_> = runs.iter().collect();
+        frequent.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
+        let mut texts: Vec<String> =
+            frequent.iter().take(max_strings as usize).filter_map(|(text, _)| String::from_utf8(text.clone()).ok()).collect();
+        texts.sort();
+        let mut cells = HistogramGrid::Texts(texts.clone()).empty_counts();
+        runs.iter().for_each(|(text, rows)| cells.add_string(&texts, text, *rows));
+        Self { grid: HistogramGrid::Texts(texts), cells }
+    }
+
+    fn from_edges(edges: Vec<f64>, runs: &[(f64, u64)]) -> Self {
+        let mut cells = HistogramGrid::Edges(edges.clone()).empty_counts();
+        runs.iter().for_each(|(value, rows)| cells.add_number(&edges, *value, *rows));
+        Self { grid: HistogramGrid::Edges(edges), cells }
+    }
+
+    /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
+    /// profile does not list all values, the proportions are accurate to 5%.
+    pub(super) fn from_summary(column: &ColumnProfile) -> Self {
+        let (mut numbers, mut texts) = (Vec::new(), Vec::new());
+        for frequent in &column.top {
+            match &frequent.value {
+                ProfileValue::Number(value) => numbers.push((*value, frequent.rows)),
+                ProfileValue::Text(text) => texts.push((text.0.clone(), frequent.rows)),
+            }
+        }
+        let unlisted = column.sampled.saturating_sub(column.top.iter().map(|frequent| frequent.rows).sum());
+        let Some(summary) = &column.numbers else {
+            let mut spread = Self::from_strings(&texts, texts.len() as u64);
+            spread.cells.rows.last_mut().into_iter().for_each(|others| *others += unlisted);
+            return spread;
+        };
+        if unlisted == 0 {
+            numbers.sort_by(|a, b| a.0.total_cmp(&b.0));
+            return Self::from_numbers(&numbers, numbers.len() as u64);
+        }
+        let mut edges = summary.quantiles.clone();
+        edges.dedup();
+        let mut spread = Self::from_edges(edges.clone(), &numbers);
+        // Assign the unlisted rows to the gap below each quantile, until the cumulative count matches the quantile's
+        // probability.
+        let mut remaining = unlisted;
+        for (quantile, probability) in summary.quantiles.iter().zip(PROBABILITIES) {
+            let gap = edges.partition_point(|edge| edge < quantile);
+            let cumulative: u64 = spread.cells.rows[..2 * gap + 2].iter().sum();
+            let shortfall = ((probability * column.sampled as f64) as u64).saturating_sub(cumulative).min(remaining);
+            spread.cells.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
+            remaining -= shortfall;
+        }
+        edges.last().into_iter().for_each(|last| spread.cells.add_number(&edges, last.next_up(), remaining));
+        spread
+    }
+}

@@ -1,0 +1,40 @@
+//! Vectorized elementwise math functions. The results are bit-for-bit identical to those of the scalar functions.
+
+use super::simd::SimdKernel;
+use super::{SimdLevel, SimdVector};
+use crate::math;
+
+/// A function from [`math`] that can be applied to a slice.
+#[derive(Clone, Copy)]
+pub(crate) enum ElementwiseFunction {
+    Sigmoid,
+    Exp,
+}
+
+impl ElementwiseFunction {
+    /// Applies the function to each value in place, using the widest available instruction set.
+    pub(crate) fn apply(self, values: &mut [f64]) {
+        SimdLevel::detect().run(ElementwiseKernel(self, values));
+    }
+}
+
+struct ElementwiseKernel<'a>(ElementwiseFunction, &'a mut [f64]);
+
+impl SimdKernel for ElementwiseKernel<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) {
+        macro_rules! each {
+            ($function:path) => {
+                for x in self.1 {
+                    *x = $function(*x);
+                }
+            };
+        }
+        match self.0 {
+            ElementwiseFunction::Sigmoid => each!(math::sigmoid),
+            ElementwiseFunction::Exp => each!(math::exp),
+        }
+    }
+}

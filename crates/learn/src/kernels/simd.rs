@@ -1,0 +1,144 @@
+//! Runtime SIMD dispatch.
+//!
+//! A kernel has one generic body that is compiled once per instruction set, and the caller selects which version runs.
+//! The instruction set affects speed but never the result.
+
+mod vector;
+mod vector_f32;
+
+pub use vector::SimdVector;
+pub(crate) use vector::{prefetch, prefetch_l2, prefetch_slice};
+pub use vector_f32::F32Vector;
+
+use crate::algorithm::LearnError;
+
+/// A SIMD instruction set that this CPU supports. Only this module can construct one, so holding a value proves that
+/// its instructions are safe to execute.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SimdLevel(InstructionSet);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum InstructionSet {
+    Baseline,
+    #[cfg(target_arch = "x86_64")]
+    Avx2,
+    #[cfg(target_arch = "x86_64")]
+    Avx512,
+}
+
+/// A computation that is compiled once per instruction set. `run` and everything it calls must be `#[inline(always)]`;
+/// otherwise the inner loops are compiled for the baseline instruction set.
+pub trait SimdKernel {
+    /// The result of the computation.
+    type Output;
+    /// Runs the computation. `V` is the instruction set's register type, for explicitly vectorized loops.
+    fn run<V: SimdVector>(self) -> Self::Output;
+}
+
+impl SimdLevel {
+    /// Returns the widest instruction set that this CPU supports.
+    pub fn detect() -> SimdLevel {
+        static WIDEST: std::sync::OnceLock<SimdLevel> = std::sync::OnceLock::new();
+        *WIDEST.get_or_init(|| *SimdLevel::available().last().expect("the baseline instruction set is always available"))
+    }
+
+    /// Returns whether AVX2 instructions may be used.
+    #[cfg(target_arch = "x86_64")]
+    pub(crate) fn has_avx2(self) -> bool {
+        self.0 >= InstructionSet::Avx2
+    }
+
+    /// Returns all instruction sets that this CPU supports, narrowest first.
+    pub fn available() -> Vec<SimdLevel> {
+        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has more than one instruction set"))]
+        let mut levels = vec![SimdLevel(InstructionSet::Baseline)];
+        #[cfg(target_arch = "x86_64")]
+        {
+            if std::arch::is_x86_feature_detected!("avx2") && std::arch::is_x86_feature_detected!("fma") {
+                levels.push(SimdLevel(InstructionSet::Avx2));
+            }
+            if std::arch::is_x86_feature_detected!("avx512f")
+                && std::arch::is_x86_feature_detected!("avx512vl")
+                && std::arch::is_x86_feature_detected!("avx512dq")
+                && std::arch::is_x86_feature_detected!("avx512bw")
+            {
+                levels.push(SimdLevel(InstructionSet::Avx512));
+            }
+        }
+        levels
+    }
+
+    /// Returns the instruction set with this name, or an error if this CPU does not support it.
+    pub fn from_name(name: &str) -> Result<SimdLevel, LearnError> {
+        let levels = SimdLevel::available();
+        levels.iter().find(|l| l.name() == name).copied().ok_or_else(|| {
+            let names: Vec<&str> = levels.iter().map(|l| l.name()).collect();
+            LearnError::param("level", format!("this CPU does not support the instruction set `{name}`"))
+                .hint(format!("supported instruction sets: {}", names.join(", ")))
+        })
+    }
+
+    /// Returns `sse2` (`portable` on other architectures), `avx2` or `avx512`.
+    pub fn name(self) -> &'static str {
+        match self.0 {
+            InstructionSet::Baseline if cfg!(target_arch = "x86_64") => "sse2",
+            InstructionSet::Baseline => "portable",
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx2 => "avx2",
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx512 => "avx512",
+        }
+    }
+
+    /// Runs the version of `kernel` that was compiled for this instruction set.
+    pub fn run<K: SimdKernel>(self, kernel: K) -> K::Output {
+        match self.0 {
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Baseline => baseline::<vector::Sse2, K>(kernel),
+            #[cfg(not(target_arch = "x86_64"))]
+            Kind::Baseline => baseline::<vector::Portable, K>(kernel),
+            // SAFETY: a `SimdLevel` is only constructed after its CPU features were detected.
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx2 => unsafe { avx2::<vector::Avx2, K>(kernel) },
+            // SAFETY: as above.
+            #[cfg(target_arch = "x86_64")]
+            InstructionSet::Avx512 => unsafe { avx512::<vector::Avx512, K>(kernel) },
+        }
+    }
+}
+
+#[inline(never)]
+fn baseline<V: SimdVector, K: SimdKernel>(kernel: K) -> K::Output {
+    kernel.run::<V>()
+}
+
+// A fused multiply-add rounds differently from a multiplication followed by an addition. FMA is enabled only for
+// `gemm`, which requests it explicitly; the compiler never fuses operations on its own.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2,fma")]
+#[inline(never)]
+unsafe fn avx2<V: SimdVector, K: SimdKernel>(kernel: K) -> K::Output {
+    kernel.run::<V>()
+}
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512f,avx512vl,avx512dq,avx512bw")]
+#[inline(never)]
+unsafe fn avx512<V: SimdVector, K: SimdKernel>(kernel: K) -> K::Output {
+    kernel.run::<V>()
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn names_round_trip_and_unknown_names_are_rejected() {
+        for level in SimdLevel::available() {
+            assert_eq!(SimdLevel::from_name(level.name()).unwrap(), level);
+        }
+        let error = SimdLevel::from_name("mmx").unwrap_err().to_string();
+        assert!(error.contains("does not support the instruction set `mmx`"), "{error}");
+    }
+}

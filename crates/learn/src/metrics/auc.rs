@@ -1,0 +1,213 @@
+//! ROC AUC and average precision, computed by scanning the scores in descending order.
+//!
+//! Scores are converted to order-preserving integer keys. Each span (a range of keys, see `ranker`) is reduced to its
+//! distinct keys with the weight of each class, and then scanned. Without row weights all quantities are counts, so the
+//! area is accumulated as an exact integer.
+
+use std::ops::AddAssign;
+
+use serde::{Deserialize, Serialize};
+
+use super::class_counts::ClassCountsByKey;
+use super::lift::GainsScan;
+use super::sums::ScoredRows;
+use crate::algorithm::MergeablePartial;
+use crate::statistics::compensated::CompensatedSum;
+use crate::statistics::sort_key::to_sort_key;
+use crate::statistics::{SortedRuns, merge_runs, runs_from_sorted};
+
+/// The keys from `first` to `last`, both inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeyRange {
+    pub first: u64,
+    pub last: u64,
+}
+
+/// Returns the position of the range that contains a key, among disjoint ranges in ascending order.
+#[inline]
+pub(super) fn find_range(ranges: &[KeyRange], key: u64) -> Option<usize> {
+    if key < ranges.first()?.first || key > ranges.last()?.last {
+        return None;
+    }
+    let position = ranges.partition_point(|range| range.last < key);
+    (ranges[position].first <= key).then_some(position)
+}
+
+/// A count or weight for each of the two classes.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct ClassWeights<T> {
+    positive: T,
+    negative: T,
+}
+
+impl<T: AddAssign> AddAssign for ClassWeights<T> {
+    fn add_assign(&mut self, right: Self) {
+        self.positive += right.positive;
+        self.negative += right.negative;
+    }
+}
+
+impl<T: Default> ClassWeights<T> {
+    fn for_class(positive: bool, amount: T) -> Self {
+        let (yes, no) = if positive { (amount, T::default()) } else { (T::default(), amount) };
+        Self { positive: yes, negative: no }
+    }
+}
+
+/// The distinct keys of a span in ascending order, with the count or weight of each class.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum SpanEntries {
+    Unit(ClassCountsByKey),
+    Weighted(SortedRuns<u64, ClassWeights<f64>>),
+}
+
+impl SpanEntries {
+    /// Returns the entries of each range for one data split of a shard. Rows with equal keys are summed in row order.
+    pub fn collect(ranges: &[KeyRange], is_unweighted: bool, scored: &ScoredRows) -> Vec<Self> {
+        let locate = |(score, target, weight): (f64, f64, f64)| {
+            let key = to_sort_key(score);
+            Some((find_range(ranges, key)?, key, target == scored.positive, weight))
+        };
+        let rows = scored.rows().filter_map(locate);
+        if is_unweighted {
+            let mut keys = vec![[Vec::new(), Vec::new()]; ranges.len()];
+            rows.for_each(|(range, key, is_positive, _)| keys[range][usize::from(is_positive)].push(key));
+            return keys
+                .into_iter()
+                .map(|[negative, positive]| SpanEntries::Unit(ClassCountsByKey::from_keys(positive, negative)))
+                .collect();
+        }
+        let mut keys = vec![Vec::new(); ranges.len()];
+        rows.for_each(|(range, key, is_positive, weight)| keys[range].push((key, ClassWeights::for_class(is_positive, weight))));
+        let sort = |mut rows: Vec<(u64, ClassWeights<f64>)>| {
+            rows.sort_by_key(|(key, _)| *key);
+            SpanEntries::Weighted(runs_from_sorted(rows))
+        };
+        keys.into_iter().map(sort).collect()
+    }
+
+    /// Returns true if both are unweighted or both are weighted.
+    pub fn is_same_variant(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+
+    /// Returns true if there are no rows in the span.
+    pub fn is_empty(&self) -> bool {
+        match self {
+            SpanEntries::Unit(counted) => counted.is_empty(),
+            SpanEntries::Weighted(runs) => runs.is_empty(),
+        }
+    }
+}
+
+impl MergeablePartial for SpanEntries {
+    fn merge(&mut self, right: Self) {
+        match (self, right) {
+            (SpanEntries::Unit(left), SpanEntries::Unit(right)) => left.merge(right),
+            (SpanEntries::Weighted(left), SpanEntries::Weighted(right)) => merge_runs(left, right),
+            // The step input fixes the variant for every shard, and callers check it before merging.
+            _ => debug_assert!(false, "cannot merge weighted and unweighted entries"),
+        }
+    }
+}
+
+/// The running totals of a scan over all thresholds, from the highest score down.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ThresholdScan {
+    /// The numbers of positive and negative rows above the current threshold, if every weight is 1.
+    counts: (u64, u64),
+    /// Twice the unnormalized area under the ROC curve, if every weight is 1.
+    twice_area: u128,
+    positive: CompensatedSum,
+    negative: CompensatedSum,
+    area: CompensatedSum,
+    /// Σ over thresholds of (positive weight at the threshold) · (precision at the threshold).
+    precision: CompensatedSum,
+    /// The state for gains, lift and KS. It is tracked only if one of those metrics is requested.
+    pub tops: Option<GainsScan>,
+}
+
+impl ThresholdScan {
+    /// Returns the scan of a span that has these weights above it. `self` has no rows yet, and the sums of the result will
+    /// cover that span alone.
+    pub fn skip(self, positive: CompensatedSum, negative: CompensatedSum, is_unweighted: bool) -> Self {
+        let tops = self.tops.map(|tops| tops.skip(positive.value(), negative.value()));
+        match is_unweighted {
+            true => Self { counts: (positive.value() as u64, negative.value() as u64), tops, ..self },
+            false => Self { positive, negative, tops, ..self },
+        }
+    }
+
+    /// Adds the finished scan of the next lower span.
+    pub fn append(&mut self, lower: &Self) {
+        (self.counts, self.positive, self.negative) = (lower.counts, lower.positive, lower.negative);
+        self.twice_area += lower.twice_area;
+        self.area += lower.area;
+        self.precision += lower.precision;
+        if let (Some(tops), Some(lower)) = (&mut self.tops, &lower.tops) {
+            tops.append(lower);
+        }
+    }
+
+    /// Adds the entries of this scan's span.
+    pub fn add_entries(&mut self, entries: &SpanEntries) {
+        match entries {
+            SpanEntries::Unit(counted) => {
+                counted.descending().for_each(|(positive, negative)| self.add_counts(positive, negative))
+            }
+            SpanEntries::Weighted(runs) => runs.iter().rev().for_each(|(_, c)| self.add_weights(*c)),
+        }
+        match (&mut self.tops, entries) {
+            (None, _) => {}
+            (Some(tops), SpanEntries::Unit(counted)) => {
+                counted.descending().for_each(|(yes, no)| tops.add_tied_rows(yes as f64, no as f64))
+            }
+            (Some(tops), SpanEntries::Weighted(runs)) => {
+                runs.iter().rev().for_each(|(_, c)| tops.add_tied_rows(c.positive, c.negative))
+            }
+        }
+    }
+
+    fn add_counts(&mut self, positive: u64, negative: u64) {
+        let (true_positives, false_positives) = &mut self.counts;
+        self.twice_area += u128::from(negative) * (2 * u128::from(*true_positives) + u128::from(positive));
+        *true_positives += positive;
+        *false_positives += negative;
+        // Without a positive row the term is 0 and changes nothing.
+        if positive > 0 {
+            self.precision.add(positive as f64 * (*true_positives as f64 / (*true_positives + *false_positives) as f64));
+        }
+    }
+
+    fn add_weights(&mut self, at: ClassWeights<f64>) {
+        self.area.add(at.negative * (self.positive.value() + at.positive * 0.5));
+        self.positive.add(at.positive);
+        self.negative.add(at.negative);
+        let (true_positives, false_positives) = (self.positive.value(), self.negative.value());
+        if at.positive > 0.0 {
+            self.precision.add(at.positive * (true_positives / (true_positives + false_positives)));
+        }
+    }
+
+    /// Returns the area under the ROC curve.
+    pub fn auc(&self) -> Result<f64, &'static str> {
+        let (positives, negatives) = self.counts;
+        let weights = (self.positive.value(), self.negative.value());
+        if positives + negatives > 0 {
+            let pairs = 2 * u128::from(positives) * u128::from(negatives);
+            if pairs == 0 { Err(ONE_CLASS) } else { Ok(self.twice_area as f64 / pairs as f64) }
+        } else if weights.0 > 0.0 && weights.1 > 0.0 {
+            Ok(self.area.value() / weights.0 / weights.1)
+        } else {
+            Err(ONE_CLASS)
+        }
+    }
+
+    /// Returns the average precision.
+    pub fn average_precision(&self) -> Result<f64, &'static str> {
+        let positive = self.counts.0 as f64 + self.positive.value();
+        if positive > 0.0 { Ok(self.precision.value() / positive) } else { Err("no row is positive") }
+    }
+}
+
+const ONE_CLASS: &str = "the split contains only one class";

@@ -1,0 +1,271 @@
+//! Learning-to-rank metrics: NDCG, MAP, MRR and recall at k.
+//!
+//! Each metric is a weighted mean over query groups. A query group never spans shards or data splits, so each shard
+//! contributes plain sums. Rows with equal scores keep their canonical order. As in LightGBM, a query without relevant
+//! rows scores 1.
+
+use serde::{Deserialize, Serialize};
+
+use super::MetricsOutput;
+use super::registry::{MetricDefinition, define_query_metric};
+use super::scoring::SplitSelection;
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::query_group::{self, MAX_RELEVANCE_LABEL, RankedQuery, is_relevance_label, query_ranges};
+use crate::shard::{DataSplit, EncodedShard};
+use crate::statistics::PerSegment;
+use crate::statistics::compensated::CompensatedSum;
+
+/// The kind of a per-query metric.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum QueryMetricKind {
+    /// Normalized discounted cumulative gain, with gains 2^label − 1.
+    Ndcg,
+    /// Average precision.
+    Map,
+    /// 1 / rank of the first relevant row.
+    Mrr,
+    /// The fraction of the relevant rows that are retrieved.
+    Recall,
+}
+
+/// A per-query metric with an optional cutoff.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct QueryMetric {
+    /// The kind of metric.
+    pub kind: QueryMetricKind,
+    /// The number of top ranks to consider, or `None` for all.
+    pub cutoff: Option<u32>,
+}
+
+/// All learning-to-rank metrics.
+#[rustfmt::skip]
+pub(super) const QUERY_METRICS: [MetricDefinition; 20] = {
+    use QueryMetricKind::{Map, Mrr, Ndcg, Recall};
+    const NDCG: &str = "normalized discounted cumulative gain of the top k results, with gains 2^label − 1";
+    const MAP: &str = "mean average precision of the top k results";
+    const RECALL: &str = "fraction of a query's relevant rows that are in the top k results";
+    [
+        MetricDefinition { aliases: &["ndcg_score"], ..define("ndcg", Ndcg, None, true, "normalized discounted cumulative gain of all results, with gains 2^label − 1") },
+        define("ndcg@1", Ndcg, Some(1), false, NDCG),
+        define("ndcg@3", Ndcg, Some(3), false, NDCG),
+        define("ndcg@5", Ndcg, Some(5), true, NDCG),
+        define("ndcg@10", Ndcg, Some(10), true, NDCG),
+        define("ndcg@20", Ndcg, Some(20), false, NDCG),
+        define("ndcg@100", Ndcg, Some(100), false, NDCG),
+        MetricDefinition { aliases: &["mean_average_precision"], ..define("map", Map, None, false, "mean average precision of all results") },
+        define("map@1", Map, Some(1), false, MAP),
+        define("map@3", Map, Some(3), false, MAP),
+        define("map@5", Map, Some(5), false, MAP),
+        define("map@10", Map, Some(10), true, MAP),
+        define("map@100", Map, Some(100), false, MAP),
+        MetricDefinition { aliases: &["mean_reciprocal_rank"], ..define("mrr", Mrr, None, true, "mean reciprocal rank: the mean of 1 / rank of the first relevant row") },
+        define("recall@1", Recall, Some(1), false, RECALL),
+        define("recall@3", Recall, Some(3), false, RECALL),
+        define("recall@5", Recall, Some(5), false, RECALL),
+        define("recall@10", Recall, Some(10), false, RECALL),
+        define("recall@20", Recall, Some(20), false, RECALL),
+        define("recall@100", Recall, Some(100), false, RECALL),
+    ]
+};
+
+const fn define(
+    name: &'static str,
+    measure: QueryMetricKind,
+    at: Option<u32>,
+    usual: bool,
+    doc: &'static str,
+) -> MetricDefinition {
+    define_query_metric(name, usual, doc, QueryMetric { kind: measure, cutoff: at })
+}
+
+impl QueryMetric {
+    fn compute(self, ranked: &RankedQuery) -> f64 {
+        let at = self.cutoff.map_or(usize::MAX, |at| at as usize);
+        match self.kind {
+            QueryMetricKind::Ndcg => ranked.ndcg(at),
+            QueryMetricKind::Map => ranked.average_precision(at),
+            QueryMetricKind::Mrr => ranked.reciprocal_rank(),
+            QueryMetricKind::Recall => ranked.recall(at),
+        }
+    }
+}
+
+/// A function that returns the score of every row of a shard.
+pub(super) type ShardScoreFn = dyn Fn(&EncodedShard) -> Vec<f64> + Send + Sync;
+
+/// The single-step algorithm that computes learning-to-rank metrics over shards.
+pub(super) struct QueryMetrics {
+    /// Returns the scores of all rows of a shard. The result is shorter if the shard cannot be scored.
+    pub scores: Box<ShardScoreFn>,
+    /// The metrics to compute, with their names.
+    pub metrics: Vec<(&'static str, QueryMetric)>,
+    /// The data splits to evaluate.
+    pub segments: SplitSelection,
+}
+
+/// Sums over the queries of one data split.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct QuerySums {
+    rows: u64,
+    weight: CompensatedSum,
+    /// Σ weight · value of each metric.
+    values: Vec<CompensatedSum>,
+    /// The numbers of rows with an invalid label, weight and score.
+    faults: [u64; 3],
+}
+
+impl MergeablePartial for QuerySums {
+    fn merge(&mut self, right: Self) {
+        self.rows += right.rows;
+        self.weight += right.weight;
+        self.values.iter_mut().zip(right.values).for_each(|(l, r)| *l += r);
+        self.faults.iter_mut().zip(right.faults).for_each(|(l, r)| *l += r);
+    }
+}
+
+/// The partial result of one or more shards.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum QueryMetricsPartial {
+    Sums(Box<PerSegment<QuerySums>>),
+    /// The shard has no target, no query column, or non-numeric scores.
+    Unfit,
+}
+
+impl MergeablePartial for QueryMetricsPartial {
+    fn merge(&mut self, right: Self) {
+        match (self, right) {
+            (QueryMetricsPartial::Sums(left), QueryMetricsPartial::Sums(right)) => left.merge(*right),
+            (left, _) => *left = QueryMetricsPartial::Unfit,
+        }
+    }
+}
+
+impl QueryMetrics {
+    fn sums(
+        &self,
+        shard: &EncodedShard,
+        scores: &[f64],
+        target: &[f64],
+        queries: &[u32],
+        segment: DataSplit,
+    ) -> Option<QuerySums> {
+        let rows = shard.range(segment);
+        if rows.is_empty() || !self.segments[segment as usize] {
+            return None;
+        }
+        let mut sums = QuerySums {
+            rows: rows.len() as u64,
+            values: vec![CompensatedSum::default(); self.metrics.len()],
+            ..QuerySums::default()
+        };
+        let mut ranked = RankedQuery::default();
+        for run in query_ranges(queries, rows) {
+            let (scores, target) = (&scores[run.clone()], &target[run.clone()]);
+            let weights = shard.weight.as_ref().map(|w| &w[run]);
+            let faults = count_invalid_rows(scores, target, weights);
+            sums.faults.iter_mut().zip(faults).for_each(|(sum, own)| *sum += own);
+            if faults != [0; 3] {
+                continue;
+            }
+            ranked.rank(scores, target);
+            let weight = query_group::query_weight(weights);
+            sums.weight.add(weight);
+            self.metrics.iter().zip(&mut sums.values).for_each(|((_, metric), sum)| sum.add(weight * metric.compute(&ranked)));
+        }
+        Some(sums)
+    }
+}
+
+fn count_invalid_rows(scores: &[f64], target: &[f64], weights: Option<&[f64]>) -> [u64; 3] {
+    let count = |bad: usize| bad as u64;
+    [
+        count(target.iter().filter(|y| !is_relevance_label(**y, MAX_RELEVANCE_LABEL)).count()),
+        count(weights.map_or(0, |w| w.iter().filter(|w| !(w.is_finite() && **w >= 0.0)).count())),
+        count(scores.iter().filter(|score| !score.is_finite()).count()),
+    ]
+}
+
+/// Returns an error if any rows cannot be evaluated. The message gives their count and a fix.
+fn check_invalid_rows(segment: DataSplit, sums: &QuerySums) -> Result<(), LearnError> {
+    let cases = [
+        "a target that is not an integer from 0 to 31: convert it in `prepare`",
+        "a missing, infinite or negative weight: correct the weights",
+        "no finite prediction: impute missing features and clip extreme values",
+    ];
+    match sums.faults.iter().zip(cases).find(|(rows, _)| **rows > 0) {
+        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of the {} split have {what}", segment.name()))),
+        None => Ok(()),
+    }
+}
+
+impl DistributedAlgorithm for QueryMetrics {
+    type State = PerSegment<QuerySums>;
+    type StepInput = ();
+    type BroadcastVariable = ();
+    type ShardState = ();
+    type Partial = QueryMetricsPartial;
+    type Output = MetricsOutput;
+
+    fn start(&self) -> Result<Self::State, LearnError> {
+        Ok(Default::default())
+    }
+
+    fn step_input(&self, _: &Self::State) {}
+
+    fn partial(&self, (): &(), _: &[()], shard: &EncodedShard, (): &()) -> Option<QueryMetricsPartial> {
+        if shard.rows == 0 {
+            return None;
+        }
+        let (Some(target), Some(queries)) = (&shard.target, &shard.query) else { return Some(QueryMetricsPartial::Unfit) };
+        let scores = (self.scores)(shard);
+        let weights = shard.weight.as_ref().map_or(shard.rows, |w| w.len());
+        if [scores.len(), target.len(), queries.len(), weights] != [shard.rows; 4] {
+            return Some(QueryMetricsPartial::Unfit);
+        }
+        Some(QueryMetricsPartial::Sums(Box::new(
+            DataSplit::ALL.map(|segment| self.sums(shard, &scores, target, queries, segment)),
+        )))
+    }
+
+    fn update(&self, state: &mut Self::State, total: Option<QueryMetricsPartial>) -> Result<AlgorithmProgress, LearnError> {
+        match total {
+            None => {}
+            Some(QueryMetricsPartial::Unfit) => {
+                let message = "cannot rank the rows: they have no target or query, their scores are not numeric, or their columns \
+                     do not match the model";
+                return Err(LearnError::Data(message.into()));
+            }
+            Some(QueryMetricsPartial::Sums(total)) => {
+                for (segment, sums) in DataSplit::ALL.into_iter().zip(total.iter()) {
+                    sums.as_ref().map_or(Ok(()), |sums| check_invalid_rows(segment, sums))?;
+                }
+                *state = *total;
+            }
+        }
+        Ok(AlgorithmProgress::Done)
+    }
+
+    fn finish(&self, state: Self::State) -> Result<MetricsOutput, LearnError> {
+        let mut output = MetricsOutput::default();
+        for (segment, sums) in DataSplit::ALL.into_iter().zip(state) {
+            let Some(sums) = sums else { continue };
+            let name = segment.name().to_owned();
+            output.rows.insert(name.clone(), sums.rows);
+            let weight = sums.weight.value();
+            let values = output.segments.entry(name.clone()).or_default();
+            for ((metric_name, _), sum) in self.metrics.iter().zip(&sums.values) {
+                let reason = match weight {
+                    _ if !weight.is_finite() => "the sum of the weights is too large to represent",
+                    _ if weight <= 0.0 => "all weights are 0",
+                    _ => {
+                        values.insert((*metric_name).to_owned(), Some(sum.value() / weight));
+                        continue;
+                    }
+                };
+                values.insert((*metric_name).to_owned(), None);
+                output.undefined.entry(name.clone()).or_default().insert((*metric_name).to_owned(), reason.to_owned());
+            }
+        }
+        Ok(output)
+    }
+}

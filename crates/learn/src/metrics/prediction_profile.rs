@@ -1,0 +1,166 @@
+//! Prediction profiling during evaluation: profiles a model's predictions in the first step of computing its metrics,
+//! so that the shards are read only once.
+
+use std::any::Any;
+
+use serde::{Deserialize, Serialize};
+
+use super::MetricsOutput;
+use super::exchange::{RankPlan, RankRouting};
+use super::program::MetricsEvaluator;
+use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
+use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeOffer, ReduceScatter};
+use crate::program::{DistributedProgram, ErasedAlgorithm};
+use crate::shard::EncodedShard;
+use crate::spill::{SectionReader, StateSection};
+use crate::statistics::SinglePass;
+use crate::statistics::predictions::{PredictionProfiler, SampledPredictions};
+
+/// Combines an evaluation algorithm with the profiling of predictions.
+struct WithPredictionProfile<A> {
+    evaluator: A,
+    predictions: PredictionProfiler,
+}
+
+/// Returns the evaluation as a program that also profiles the predictions, if `predictions` is given.
+pub(super) fn with_prediction_profile<A>(evaluator: A, predictions: Option<PredictionProfiler>) -> Box<dyn DistributedProgram>
+where
+    A: DistributedAlgorithm<Output = MetricsOutput>,
+{
+    match predictions {
+        None => Box::new(ErasedAlgorithm(evaluator)),
+        Some(predictions) => Box::new(ErasedAlgorithm(WithPredictionProfile { evaluator, predictions })),
+    }
+}
+
+/// The partials of the evaluation and of the prediction profile in one step.
+#[derive(Serialize, Deserialize)]
+struct CombinedPartial<M>(Option<M>, Option<SampledPredictions>);
+
+impl<M: MergeablePartial> MergeablePartial for CombinedPartial<M> {
+    fn merge(&mut self, right: Self) {
+        self.0.merge(right.0);
+        self.1.merge(right.1);
+    }
+
+    fn prepare_to_send(&mut self) {
+        self.0.iter_mut().for_each(MergeablePartial::prepare_to_send);
+    }
+}
+
+/// The state of the evaluation, and the prediction profile once the first step has finished.
+#[derive(Serialize, Deserialize)]
+struct State<S> {
+    measured: S,
+    begun: bool,
+    predicted: Option<SampledPredictions>,
+}
+
+impl<A: DistributedAlgorithm<Output = MetricsOutput>> DistributedAlgorithm for WithPredictionProfile<A> {
+    type State = State<A::State>;
+    /// The step input of the evaluation, and a flag that is true in the step that profiles the predictions.
+    type StepInput = (A::StepInput, bool);
+    type BroadcastVariable = A::BroadcastVariable;
+    type ShardState = A::ShardState;
+    type Partial = CombinedPartial<A::Partial>;
+    type Output = MetricsOutput;
+
+    fn start(&self) -> Result<Self::State, LearnError> {
+        Ok(State { measured: self.evaluator.start()?, begun: false, predicted: None })
+    }
+
+    fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        self.evaluator.as_reduce_scatter()?;
+        Some((self as &dyn Any).downcast_ref::<WithPredictionProfile<MetricsEvaluator>>()?)
+    }
+
+    fn step_input(&self, state: &Self::State) -> Self::StepInput {
+        (self.evaluator.step_input(&state.measured), !state.begun)
+    }
+
+    fn broadcast_variable(&self, state: &Self::State, index: usize) -> Option<A::BroadcastVariable> {
+        self.evaluator.broadcast_variable(&state.measured, index)
+    }
+
+    fn advance_shard_state(
+        &self,
+        (message, _): &Self::StepInput,
+        chapters: &[A::BroadcastVariable],
+        shard: &EncodedShard,
+        local: &mut A::ShardState,
+    ) {
+        self.evaluator.advance_shard_state(message, chapters, shard, local);
+    }
+
+    fn reads_columns(&self, (message, first): &Self::StepInput, local: &A::ShardState) -> bool {
+        *first || self.evaluator.reads_columns(message, local)
+    }
+
+    fn shard_state_bytes(&self, local: &A::ShardState) -> usize {
+        self.evaluator.shard_state_bytes(local)
+    }
+
+    fn save_shard_state<'l>(&self, local: &'l A::ShardState) -> Option<Vec<StateSection<'l>>> {
+        self.evaluator.save_shard_state(local)
+    }
+
+    fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<A::ShardState, LearnError> {
+        self.evaluator.load_shard_state(sections)
+    }
+
+    fn partial(
+        &self,
+        (message, first): &Self::StepInput,
+        chapters: &[A::BroadcastVariable],
+        shard: &EncodedShard,
+        local: &A::ShardState,
+    ) -> Option<Self::Partial> {
+        let measured = self.evaluator.partial(message, chapters, shard, local);
+        let predicted = if *first { self.predictions.leaf(shard) } else { None };
+        (measured.is_some() || predicted.is_some()).then_some(CombinedPartial(measured, predicted))
+    }
+
+    fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
+        let CombinedPartial(measured, predicted) = total.unwrap_or(CombinedPartial(None, None));
+        if !std::mem::replace(&mut state.begun, true) {
+            state.predicted = predicted;
+        }
+        self.evaluator.update(&mut state.measured, measured)
+    }
+
+    fn finish(&self, state: Self::State) -> Result<MetricsOutput, LearnError> {
+        let predictions = Some(self.predictions.result(state.predicted)?);
+        Ok(MetricsOutput { predictions, ..self.evaluator.finish(state.measured)? })
+    }
+}
+
+/// The first step, which profiles the predictions, never uses reduce-scatter.
+impl ReduceScatter for WithPredictionProfile<MetricsEvaluator> {
+    type Routing = RankRouting;
+    type Request = <MetricsEvaluator as ReduceScatter>::Request;
+    type OwnerCache = ();
+    type Reduced = <MetricsEvaluator as ReduceScatter>::Reduced;
+
+    fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
+        self.evaluator.plan(&mut state.measured, offer)
+    }
+
+    fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {
+        let pieces = partial.0.map(|measured| self.evaluator.split(routing, measured)).unwrap_or_default();
+        pieces.into_iter().map(|piece| piece.map(|piece| CombinedPartial(Some(piece), None))).collect()
+    }
+
+    fn reduce(
+        &self,
+        request: Self::Request,
+        chapters: &[()],
+        total: Option<Self::Partial>,
+        cache: &mut (),
+    ) -> Result<Self::Reduced, LearnError> {
+        self.evaluator.reduce(request, chapters, total.and_then(|both| both.0), cache)
+    }
+
+    fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
+        self.evaluator.gather(&mut state.measured, results)
+    }
+}

@@ -1,0 +1,209 @@
+//! Forward pass and backpropagation: computes the outputs of a block of rows, and the summed gradients of the
+//! parameters.
+
+use super::inputs::NetworkInputs;
+use super::layers::{DropoutMask, activate, backpropagate_activation, fill_with_biases};
+use super::layout::NetworkLayout;
+use crate::kernels::SimdLevel;
+use crate::kernels::gemm::{MatrixView, PackedMatrix, gemm};
+
+/// The number of rows that are processed at a time.
+pub const BLOCK_ROWS: usize = 256;
+
+/// A network whose weights are packed for matrix multiplication.
+pub struct PackedNetwork {
+    level: SimdLevel,
+    shape: NetworkLayout,
+    parameters: Vec<f32>,
+    forward: Vec<PackedMatrix>,
+    /// The transposed weights, for backpropagation. It is empty for inference.
+    transposed: Vec<PackedMatrix>,
+}
+
+/// The intermediate values of a forward pass, which backpropagation needs.
+#[derive(Debug, Default)]
+pub struct ForwardTrace {
+    /// The input of each layer, followed by the network's output.
+    values: Vec<Vec<f32>>,
+    /// The values from which the derivatives of the activations are computed.
+    saved: Vec<Vec<f32>>,
+}
+
+impl ForwardTrace {
+    /// Returns the network's outputs in row-major order.
+    pub fn outputs(&self) -> &[f32] {
+        self.values.last().map_or(&[], Vec::as_slice)
+    }
+}
+
+impl PackedNetwork {
+    /// Packs the parameters of a network. If `is_training` is set, it also supports backpropagation.
+    pub fn new(level: SimdLevel, shape: &NetworkLayout, parameters: &[f32], is_training: bool) -> Self {
+        let weights =
+            |layer: &super::layout::DenseLayer| MatrixView::row_major(&parameters[layer.weights.clone()], layer.outputs);
+        // Sparse inputs read the weights of the first layer in place.
+        let pack = |(number, layer): (usize, &super::layout::DenseLayer)| match number == 0 && shape.is_sparse {
+            true => PackedMatrix::new(level, MatrixView::row_major(&[], 0), 0, 0),
+            false => PackedMatrix::new(level, weights(layer), layer.inputs, layer.outputs),
+        };
+        let forward = shape.layers.iter().enumerate().map(pack).collect();
+        // The gradients of the first layer's inputs are needed only to train embeddings.
+        let first = usize::from(shape.embeddings.is_empty());
+        let pack_transposed = |(number, layer): (usize, &super::layout::DenseLayer)| match number < first {
+            true => PackedMatrix::new(level, MatrixView::row_major(&[], 0), 0, 0),
+            false => PackedMatrix::new(level, weights(layer).transposed(), layer.outputs, layer.inputs),
+        };
+        let back = if is_training { shape.layers.iter().enumerate().map(pack_transposed).collect() } else { Vec::new() };
+        Self { level, shape: shape.clone(), parameters: parameters.to_vec(), forward, transposed: back }
+    }
+
+    /// Runs the forward pass on a block. `dropout` holds the mask and the positions of the rows in their shard.
+    pub fn forward(&self, rows: &NetworkInputs, dropout: Option<(&DropoutMask, &[u32])>, trace: &mut ForwardTrace) {
+        let last = self.shape.layers.len() - 1;
+        trace.values.resize_with(last + 2, Vec::new);
+        trace.saved.resize_with(last, Vec::new);
+        self.embed(rows, &mut trace.values[0]);
+        for (number, layer) in self.shape.layers.iter().enumerate() {
+            let (before, after) = trace.values.split_at_mut(number + 1);
+            let out = &mut after[0];
+            fill_with_biases(out, rows.rows, &self.parameters[layer.biases.clone()]);
+            match rows.sparse.as_ref().filter(|_| number == 0) {
+                Some(sparse) => sparse.multiply(&self.parameters[layer.weights.clone()], layer.outputs, out),
+                None => gemm(MatrixView::row_major(&before[number], layer.inputs), &self.forward[number], rows.rows, out),
+            }
+            if number < last {
+                activate(self.shape.activation, out, &mut trace.saved[number]);
+                if let Some((dropout, row_indices)) = dropout {
+                    dropout.apply(number, row_indices, out);
+                }
+            }
+        }
+    }
+
+    /// Builds the input of the first layer: for each row, the numeric features followed by the embedding of each
+    /// category.
+    fn embed(&self, rows: &NetworkInputs, out: &mut Vec<f32>) {
+        out.clear();
+        let (numeric, tables) = (self.shape.numeric, &self.shape.embeddings);
+        if tables.is_empty() {
+            out.extend_from_slice(&rows.numbers);
+            return;
+        }
+        for row in 0..rows.rows {
+            out.extend_from_slice(&rows.numbers[row * numeric..(row + 1) * numeric]);
+            for (table, code) in tables.iter().zip(&rows.codes[row * tables.len()..]) {
+                match (*code as usize) < table.categories {
+                    true => out.extend_from_slice(
+                        &self.parameters[table.offset + *code as usize * table.dimensions..][..table.dimensions],
+                    ),
+                    false => out.resize(out.len() + table.dimensions, 0.0),
+                }
+            }
+        }
+    }
+
+    /// Runs backpropagation and adds the gradients of all parameters to `sums`. `gradients` are those of the outputs,
+    /// multiplied by the row weights.
+    pub fn backward(
+        &self,
+        rows: &NetworkInputs,
+        dropout: Option<(&DropoutMask, &[u32])>,
+        trace: &ForwardTrace,
+        mut gradients: Vec<f32>,
+        sums: &mut [f32],
+    ) {
+        for (number, layer) in self.shape.layers.iter().enumerate().rev() {
+            if let Some(sparse) = rows.sparse.as_ref().filter(|_| number == 0) {
+                sparse.add_gradients(&gradients, layer.outputs, &mut sums[layer.weights.clone()]);
+            } else {
+                let layer_input = MatrixView::row_major(&trace.values[number], layer.inputs);
+                let packed =
+                    PackedMatrix::new(self.level, MatrixView::row_major(&gradients, layer.outputs), rows.rows, layer.outputs);
+                gemm(layer_input.transposed(), &packed, layer.inputs, &mut sums[layer.weights.clone()]);
+            }
+            for row in gradients.chunks_exact(layer.outputs) {
+                sums[layer.biases.clone()].iter_mut().zip(row).for_each(|(sum, g)| *sum += g);
+            }
+            if number == 0 && self.shape.embeddings.is_empty() {
+                return;
+            }
+            let mut input_gradients = vec![0.0; rows.rows * layer.inputs];
+            gemm(MatrixView::row_major(&gradients, layer.outputs), &self.transposed[number], rows.rows, &mut input_gradients);
+            gradients = input_gradients;
+            if let Some(hidden) = number.checked_sub(1) {
+                if let Some((dropout, row_indices)) = dropout {
+                    dropout.apply(hidden, row_indices, &mut gradients);
+                }
+                backpropagate_activation(self.shape.activation, &mut gradients, &trace.values[number], &trace.saved[hidden]);
+            }
+        }
+        self.add_embedding_gradients(rows, &gradients, sums);
+    }
+
+    fn add_embedding_gradients(&self, rows: &NetworkInputs, gradients: &[f32], sums: &mut [f32]) {
+        let tables = &self.shape.embeddings;
+        for (row, gradients) in gradients.chunks_exact(self.shape.inputs()).enumerate() {
+            let mut at = self.shape.numeric;
+            for (table, code) in tables.iter().zip(&rows.codes[row * tables.len()..]) {
+                if (*code as usize) < table.categories {
+                    let embedding_sums = &mut sums[table.offset + *code as usize * table.dimensions..][..table.dimensions];
+                    embedding_sums.iter_mut().zip(&gradients[at..]).for_each(|(sum, g)| *sum += g);
+                }
+                at += table.dimensions;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::networks::ActivationFunction;
+    use crate::shard::{EncodedFeature, EncodedSchema, FeatureKind};
+
+    /// Compares the gradients with finite differences of the loss ½ Σ f², with dropout, embeddings and two hidden
+    /// layers.
+    #[test]
+    fn backpropagation_matches_finite_differences() {
+        let number = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let names = (0..3).map(|i| i.to_string()).collect();
+        let features = vec![number("a"), EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } }, number("b")];
+        let schema = EncodedSchema { features, classes: Vec::new() };
+        for activation in [ActivationFunction::Tanh, ActivationFunction::Gelu, ActivationFunction::Relu] {
+            let shape = NetworkLayout::new(&schema, &[2], &[5, 4], 2, activation);
+            let mut parameters = shape.initial_parameters(7);
+            let rows = NetworkInputs {
+                rows: 6,
+                numbers: (0..12).map(|i| (i * 5 % 11) as f32 / 4.0 - 1.2).collect(),
+                codes: vec![0, 2, u32::MAX, 1, 1, 0],
+                sparse: None,
+            };
+            let (dropout, places) = (DropoutMask { rate: 0.3, seed: 5, epoch: 0, shard: 1 }, [3, 1, 4, 15, 9, 2]);
+            let level = SimdLevel::detect();
+            let loss = |parameters: &[f32]| {
+                let mut trace = ForwardTrace::default();
+                PackedNetwork::new(level, &shape, parameters, false).forward(&rows, Some((&dropout, &places)), &mut trace);
+                0.5 * trace.outputs().iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>()
+            };
+            let (mut trace, mut sums) = (ForwardTrace::default(), vec![0.0; shape.parameters]);
+            let network = PackedNetwork::new(level, &shape, &parameters, true);
+            network.forward(&rows, Some((&dropout, &places)), &mut trace);
+            let outputs = trace.outputs().to_vec();
+            network.backward(&rows, Some((&dropout, &places)), &trace, outputs, &mut sums);
+            let mut mismatches = 0;
+            for at in 0..shape.parameters {
+                let (own, step) = (parameters[at], 1e-2);
+                let mut moved = |to: f32| {
+                    parameters[at] = to;
+                    loss(&parameters)
+                };
+                let found = (moved(own + step) - moved(own - step)) / f64::from(2.0 * step);
+                parameters[at] = own;
+                mismatches += usize::from((found - f64::from(sums[at])).abs() > 2e-2 * (1.0 + found.abs()));
+            }
+            // A finite difference across the kink of ReLU does not match the derivative.
+            let allowed = if activation == ActivationFunction::Relu { shape.parameters / 10 } else { 0 };
+            assert!(mismatches <= allowed, "{activation:?}: {mismatches} of {}", shape.parameters);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The per-shard state that a worker caches between the steps of neural network training.
+
+use std::ops::Range;
+
+use super::fit::MlpTrainingPlan;
+use super::inputs::NetworkInputs;
+use super::loss::TrainingTarget;
+use crate::algorithm::LearnError;
+use crate::kernels::DesignMatrix;
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
+
+/// The preprocessed rows of one data split.
+#[derive(Debug, Default)]
+pub struct NetworkRows {
+    /// The network inputs.
+    pub inputs: NetworkInputs,
+    /// The training targets.
+    pub targets: Vec<TrainingTarget>,
+}
+
+/// The cached training and validation rows of a shard, and the current permutation of the training rows.
+#[derive(Debug, Default)]
+pub struct MlpShardState {
+    segments: [Option<NetworkRows>; 2],
+    /// The epoch that `order` belongs to.
+    epoch: Option<u32>,
+    order: Vec<u32>,
+}
+
+impl NetworkRows {
+    /// Reads and preprocesses the rows of a data split.
+    ///
+    /// # Errors
+    /// Returns an error if the shard does not match the schema or has no target.
+    pub fn read(
+        task: PredictionTask,
+        schema: &EncodedSchema,
+        plan: &MlpTrainingPlan,
+        shard: &EncodedShard,
+        segment: DataSplit,
+    ) -> Result<Self, LearnError> {
+        let range = shard.range(segment);
+        DesignMatrix::new(schema, shard, range.clone())?;
+        let if_complete =
+            |values: &Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
+        let target = if_complete(&shard.target)
+            .ok_or_else(|| LearnError::Data("there is no target: name the column in `columns.target`".into()))?;
+        let (weight, offset) = (if_complete(&shard.weight), if_complete(&shard.offset));
+        let training_target = |row: usize| {
+            let (y, offset) = (target[row], offset.as_ref().map_or(0.0, |offset| offset[row]));
+            let row_weight = weight.as_ref().map_or(1.0, |weight| weight[row]);
+            let class = if task == PredictionTask::Regression { 0 } else { y as usize };
+            let weight = (row_weight * plan.factors.get(class).copied().unwrap_or_default()) as f32;
+            match task {
+                PredictionTask::Regression => {
+                    TrainingTarget { target: ((y - offset - plan.target[0]) / plan.target[1]) as f32, weight, offset: 0.0 }
+                }
+                _ => TrainingTarget { target: y as f32, weight, offset: offset as f32 },
+            }
+        };
+        Ok(Self {
+            inputs: NetworkInputs::read(schema, &plan.scales, shard, range.clone()),
+            targets: range.map(training_target).collect(),
+        })
+    }
+
+    /// Returns the size on the heap.
+    pub fn bytes(&self) -> usize {
+        self.inputs.bytes() + self.targets.len() * size_of::<TrainingTarget>()
+    }
+}
+
+impl MlpShardState {
+    /// Returns the rows of a data split, if they are cached.
+    pub fn rows(&self, segment: DataSplit) -> Option<&NetworkRows> {
+        self.segments.get(segment as usize)?.as_ref()
+    }
+
+    /// Caches the rows of a data split.
+    pub fn cache_rows(&mut self, segment: DataSplit, rows: Option<NetworkRows>) {
+        if let Some(place) = self.segments.get_mut(segment as usize) {
+            *place = rows;
+        }
+    }
+
+    /// Switches to the row permutation of an epoch, calling `shuffle` unless it is already cached.
+    pub fn set_epoch(&mut self, epoch: u32, shuffle: impl FnOnce() -> Vec<u32>) {
+        if self.epoch != Some(epoch) {
+            (self.epoch, self.order) = (Some(epoch), shuffle());
+        }
+    }
+
+    /// Returns the row indices of a block.
+    pub fn block(&self, size: usize, number: u32) -> &[u32] {
+        self.order.chunks(size).nth(number as usize).unwrap_or_default()
+    }
+
+    /// Returns the row indices at some positions of the epoch's permutation.
+    pub fn row_indices(&self, positions: Range<usize>) -> &[u32] {
+        self.order.get(positions).unwrap_or_default()
+    }
+
+    /// Returns the size on the heap.
+    pub fn bytes(&self) -> usize {
+        4 * self.order.len() + self.segments.iter().flatten().map(NetworkRows::bytes).sum::<usize>()
+    }
+}

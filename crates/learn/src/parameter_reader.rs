@@ -1,0 +1,172 @@
+//! Typed access to a learner's parameters. Values are validated against the parameter table, which also provides the
+//! defaults.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::algorithm::LearnError;
+use crate::parameter::ParameterSpec;
+use crate::suggest::closest_name;
+
+/// The parameters of one learner, whose names have been validated.
+#[derive(Debug, Clone, Copy)]
+pub struct ParameterReader<'a> {
+    values: &'a BTreeMap<String, Value>,
+    rows: &'static [ParameterSpec],
+    /// A second table, which provides defaults for parameters that shared code reads but this learner does not accept.
+    fallback_rows: &'static [ParameterSpec],
+}
+
+impl<'a> ParameterReader<'a> {
+    /// Creates a reader, after checking that every name is in the table.
+    pub fn new(values: &'a BTreeMap<String, Value>, rows: &'static [ParameterSpec]) -> Result<Self, LearnError> {
+        match values.keys().find(|name| rows.iter().all(|row| row.name != name.as_str())) {
+            Some(name) => Err(unknown_parameter_error(name, rows)),
+            None => Ok(Self { values, rows, fallback_rows: &[] }),
+        }
+    }
+
+    /// Adds a fallback table. Reading a parameter that is only in that table returns its default.
+    #[must_use]
+    pub fn with_fallback_defaults(self, others: &'static [ParameterSpec]) -> Self {
+        Self { fallback_rows: others, ..self }
+    }
+
+    /// Returns the raw value, if the parameter is set.
+    pub fn get(&self, name: &str) -> Option<&'a Value> {
+        self.values.get(name)
+    }
+
+    fn row(&self, name: &str) -> &'static ParameterSpec {
+        let found = self.rows.iter().chain(self.fallback_rows).find(|row| row.name == name);
+        found.unwrap_or_else(|| unreachable!("`{name}` is not in any parameter table"))
+    }
+
+    /// Returns the value if the parameter is set, or an error if it is out of range.
+    fn explicit_value<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<Option<T>, LearnError> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        let range = self.row(name).range;
+        let read = read(value).filter(|_| range.accepts(value));
+        read.map(Some).ok_or_else(|| invalid_value_error(name, value, &range.describe()))
+    }
+
+    /// Returns the value if the parameter is set, and its default otherwise.
+    fn value_or_default<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<T, LearnError> {
+        let default = || self.row(name).default.value().as_ref().and_then(&read);
+        let value = self.explicit_value(name, &read)?.or_else(default);
+        Ok(value.unwrap_or_else(|| unreachable!("`{name}` has no fixed default")))
+    }
+
+    /// Reads a number.
+    pub fn number(&self, name: &str) -> Result<f64, LearnError> {
+        self.value_or_default(name, Value::as_f64)
+    }
+
+    /// Reads a 32-bit integer.
+    pub fn integer(&self, name: &str) -> Result<u32, LearnError> {
+        self.value_or_default(name, as_u32)
+    }
+
+    /// Reads a 64-bit integer.
+    pub fn long_integer(&self, name: &str) -> Result<u64, LearnError> {
+        self.value_or_default(name, Value::as_u64)
+    }
+
+    /// Reads a Boolean.
+    pub fn flag(&self, name: &str) -> Result<bool, LearnError> {
+        self.value_or_default(name, Value::as_bool)
+    }
+
+    /// Reads a number, if the parameter is set.
+    pub fn optional_number(&self, name: &str) -> Result<Option<f64>, LearnError> {
+        self.explicit_value(name, Value::as_f64)
+    }
+
+    /// Reads a Boolean, if the parameter is set.
+    pub fn optional_flag(&self, name: &str) -> Result<Option<bool>, LearnError> {
+        self.explicit_value(name, Value::as_bool)
+    }
+
+    /// Reads a 32-bit integer, if the parameter is set.
+    pub fn optional_integer(&self, name: &str) -> Result<Option<u32>, LearnError> {
+        self.explicit_value(name, as_u32)
+    }
+
+    /// Reads one of a list of keywords. `choices` may include other libraries' spellings that the table does not list.
+    pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<T, LearnError> {
+        let row = self.row(name);
+        let value = self.get(name).cloned().or_else(|| row.default.value()).unwrap_or_default();
+        let found = value.as_str().and_then(|text| choices.iter().find(|(word, _)| *word == text));
+        found.map(|(_, choice)| *choice).ok_or_else(|| invalid_value_error(name, &value, &row.range.describe()))
+    }
+}
+
+fn as_u32(value: &Value) -> Option<u32> {
+    value.as_u64().and_then(|x| u32::try_from(x).ok())
+}
+
+/// Converts a program's parameters to a map. Null gives an empty map.
+pub fn to_parameter_map(params: &Value) -> Result<BTreeMap<String, Value>, LearnError> {
+    match params {
+        Value::Null => Ok(BTreeMap::new()),
+        Value::Object(map) => Ok(map.iter().map(|(k, v)| (k.clone(), v.clone())).collect()),
+        other => Err(invalid_value_error("params", other, "a map of parameters")),
+    }
+}
+
+/// Returns the error for an invalid value.
+pub fn invalid_value_error(name: &str, value: &Value, expected: &str) -> LearnError {
+    LearnError::param(name, format!("{value} is not {expected}"))
+}
+
+/// Returns the error for an unknown parameter name, with a suggestion.
+fn unknown_parameter_error(name: &str, rows: &[ParameterSpec]) -> LearnError {
+    let names = rows.iter().map(|row| row.name);
+    let hint = match rows.iter().find(|row| row.matches_name(name)) {
+        Some(row) => format!("use `{}` instead", row.name),
+        None => match closest_name(name, names.clone()) {
+            Some(near) => format!("did you mean `{near}`?"),
+            None => format!("valid parameters are {}", names.collect::<Vec<_>>().join(", ")),
+        },
+    };
+    LearnError::param(name, "unknown parameter").hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault::Fixed, ParameterRange, parameter_row};
+    use serde_json::json;
+
+    const ROWS: &[ParameterSpec] = &[
+        parameter_row("l2", NON_NEGATIVE, Fixed("0.5"), "penalty"),
+        parameter_row("max_iterations", COUNT, Fixed("10"), "steps").with_aliases(&["max_iter"]),
+        parameter_row("solver", ParameterRange::OneOf(&["auto", "fast"]), Fixed("auto"), "how"),
+    ];
+
+    fn check(params: Value, expected: &str) {
+        let map = to_parameter_map(&params).unwrap();
+        let read = |p: ParameterReader<'_>| {
+            let solver = p.choice("solver", &[("auto", 0), ("fast", 1), ("quick", 1)])?;
+            Ok::<_, LearnError>(format!("{} {} {solver}", p.number("l2")?, p.integer("max_iterations")?))
+        };
+        let text = ParameterReader::new(&map, ROWS).and_then(read).unwrap_or_else(|e| e.to_string());
+        assert!(text.contains(expected), "{params}: {text}");
+    }
+
+    #[test]
+    fn names_types_and_ranges_are_checked() {
+        check(json!({}), "0.5 10 0");
+        check(json!({"l2": 2, "max_iterations": 3, "solver": "quick"}), "2 3 1");
+        check(json!({"l2": -1}), "l2: -1 is not a number at or above 0");
+        check(json!({"max_iterations": 0}), "integer of at least 1");
+        check(json!({"max_iterations": 1.5}), "integer of at least 1");
+        check(json!({"solver": "adam"}), "\"adam\" is not one of auto, fast");
+        check(json!({"max_iteration": 1}), "did you mean `max_iterations`?");
+        check(json!({"max_iter": 1}), "use `max_iterations` instead");
+        check(json!({"banana": 1}), "valid parameters are l2, max_iterations, solver");
+        assert!(to_parameter_map(&json!([1])).is_err());
+    }
+}

@@ -1,0 +1,259 @@
+//! Shared scan: runs several programs in the same passes over the shards, each on its own columns. It is registered as
+//! `together`.
+//!
+//! It takes as many steps as the longest program needs, and finished programs are skipped. The result is a list of the
+//! results that the programs would give on their own.
+
+use std::any::Any;
+use std::ops::Range;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramSpec, ProgramState, ProgramStep, decode,
+    encode, program_mismatch_error,
+};
+use crate::algorithm::{AlgorithmProgress, LearnError, MergeStrategy, ProgressMetric};
+use crate::kernels::SimdLevel;
+use crate::shard::{EncodedSchema, EncodedShard};
+
+/// The program's name in the registry.
+pub const NAME: &str = "together";
+
+/// Builds the parameters of a shared scan from the name, parameters and column count of each program. The programs read
+/// consecutive ranges of columns.
+pub fn params<'a>(parts: impl Iterator<Item = ((&'a str, Value), usize)>) -> Value {
+    let part = |((name, params), columns)| json!({"name": name, "params": params, "columns": columns});
+    json!({"parts": parts.map(part).collect::<Vec<Value>>()})
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SharedScanParams {
+    parts: Vec<PartParams>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PartParams {
+    name: String,
+    params: Value,
+    /// The number of columns that the program reads; `None` means all.
+    columns: Option<usize>,
+}
+
+struct ScanMember {
+    program: Box<dyn DistributedProgram>,
+    columns: Range<usize>,
+    /// Always empty, because a shared scan does not support broadcast variables.
+    broadcast_variables: BroadcastVariables,
+}
+
+struct SharedScan(Vec<ScanMember>);
+
+/// Builds a shared scan.
+///
+/// # Errors
+/// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
+pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let SharedScanParams { parts } = crate::statistics::parse_params(spec)?;
+    let (mut all, mut start) = (Vec::new(), 0);
+    for part in parts {
+        let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| start..start + columns);
+        let features = spec.schema.features.get(columns.clone());
+        let features = features.ok_or_else(|| LearnError::param(NAME, "the programs need more columns than the shards have"))?;
+        let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
+        let program = ProgramSpec { name: part.name, params: part.params, schema }.build_with_simd(level)?;
+        start = columns.end;
+        all.push(ScanMember { broadcast_variables: program.new_broadcast_variables(), program, columns });
+    }
+    Ok(Box::new(SharedScan(all)))
+}
+
+/// The state of each program, and whether it has finished.
+type MemberStates = Vec<(ProgramState, bool)>;
+/// The partial of each program, if it has one.
+type MemberPartials = Vec<Option<ErasedPartial>>;
+
+fn combine_partials(partials: MemberPartials) -> ErasedPartial {
+    const TYPE_INVARIANT: &str = "made with this type";
+    let encode = |value: &dyn Any| {
+        let partials = value.downcast_ref::<MemberPartials>().expect(TYPE_INVARIANT);
+        encode(&partials.iter().map(|partial| partial.as_ref().map(ErasedPartial::encode)).collect::<Vec<_>>())
+    };
+    let settle = |value: &mut dyn Any| {
+        let partials = value.downcast_mut::<MemberPartials>().expect(TYPE_INVARIANT);
+        partials.iter_mut().flatten().for_each(|partial| (partial.prepare_to_send)(partial.value.as_mut()));
+    };
+    ErasedPartial { value: Box::new(partials), encode, prepare_to_send: settle }
+}
+
+impl DistributedProgram for SharedScan {
+    fn start(&self) -> Result<ProgramState, LearnError> {
+        let states: MemberStates =
+            self.0.iter().map(|part| Ok((part.program.start()?, false))).collect::<Result<_, LearnError>>()?;
+        Ok(ProgramState(Box::new(states)))
+    }
+
+    fn save(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
+        let states = self.0.iter().zip(state.downcast_ref::<MemberStates>()?);
+        let saved: Vec<(Vec<u8>, bool)> =
+            states.map(|(part, (state, done))| Ok((part.program.save(state)?, *done))).collect::<Result<_, LearnError>>()?;
+        Ok(encode(&saved))
+    }
+
+    fn load(&self, checkpoint: &[u8]) -> Result<ProgramState, LearnError> {
+        let saved: Vec<(Vec<u8>, bool)> = decode("state", checkpoint)?;
+        let states = self.0.iter().zip(saved);
+        let states: MemberStates =
+            states.map(|(part, (state, done))| Ok((part.program.load(&state)?, done))).collect::<Result<_, LearnError>>()?;
+        Ok(ProgramState(Box::new(states)))
+    }
+
+    fn merge_strategy(&self) -> MergeStrategy {
+        // Partials that can be merged in any order can also be merged along the tree.
+        let sums = self.0.iter().all(|part| part.program.merge_strategy() == MergeStrategy::Sum);
+        if sums { MergeStrategy::Sum } else { MergeStrategy::Tree }
+    }
+
+    fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
+        let states = self.0.iter().zip(state.downcast_ref::<MemberStates>()?);
+        let message = |(part, (state, done)): (&ScanMember, &(ProgramState, bool))| match done {
+            true => Ok(None),
+            false => part.program.step_input(state).map(Some),
+        };
+        Ok(encode(&states.map(message).collect::<Result<Vec<Option<Vec<u8>>>, LearnError>>()?))
+    }
+
+    fn broadcast_variable(&self, _: &ProgramState, _: usize) -> Result<Option<Vec<u8>>, LearnError> {
+        Ok(None)
+    }
+
+    fn new_broadcast_variables(&self) -> BroadcastVariables {
+        BroadcastVariables { values: Box::new(Vec::<()>::new()), len: 0 }
+    }
+
+    fn append_broadcast_variable(&self, _: &mut BroadcastVariables, _: &[u8]) -> Result<(), LearnError> {
+        Err(program_mismatch_error("broadcast variable"))
+    }
+
+    fn open_step<'a>(
+        &'a self,
+        _: &'a BroadcastVariables,
+        _: usize,
+        message: &[u8],
+    ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
+        let messages: Vec<Option<Vec<u8>>> = decode("message", message)?;
+        let open = |(part, message): (&'a ScanMember, Option<Vec<u8>>)| {
+            let step = message.map(|message| part.program.open_step(&part.broadcast_variables, 0, &message)).transpose()?;
+            Ok(step.map(|step| (part, step)))
+        };
+        Ok(Box::new(SharedScanStep(self.0.iter().zip(messages).map(open).collect::<Result<_, LearnError>>()?)))
+    }
+
+    fn new_shard_state(&self) -> ErasedShardState {
+        Box::new(self.0.iter().map(|part| part.program.new_shard_state()).collect::<Vec<ErasedShardState>>())
+    }
+
+    fn decode_partial(&self, partial: &[u8]) -> Result<ErasedPartial, LearnError> {
+        let partials: Vec<Option<Vec<u8>>> = decode("partial", partial)?;
+        let read = |(part, partial): (&ScanMember, Option<Vec<u8>>)| {
+            partial.map(|bytes| part.program.decode_partial(&bytes)).transpose()
+        };
+        Ok(combine_partials(self.0.iter().zip(partials).map(read).collect::<Result<_, LearnError>>()?))
+    }
+
+    fn merge(&self, left: ErasedPartial, right: ErasedPartial) -> Result<ErasedPartial, LearnError> {
+        let pairs = left.into_typed::<MemberPartials>()?.into_iter().zip(right.into_typed::<MemberPartials>()?);
+        let merge = |(part, pair): (&ScanMember, (Option<ErasedPartial>, Option<ErasedPartial>))| match pair {
+            (Some(left), Some(right)) => part.program.merge(left, right).map(Some),
+            (left, right) => Ok(left.or(right)),
+        };
+        Ok(combine_partials(self.0.iter().zip(pairs).map(merge).collect::<Result<_, LearnError>>()?))
+    }
+
+    fn update(&self, state: &mut ProgramState, total: Option<ErasedPartial>) -> Result<AlgorithmProgress, LearnError> {
+        let totals = match total {
+            Some(total) => total.into_typed::<MemberPartials>()?,
+            None => self.0.iter().map(|_| None).collect(),
+        };
+        let states: &mut MemberStates = state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?;
+        for ((part, (state, done)), total) in self.0.iter().zip(states.iter_mut()).zip(totals) {
+            *done = *done || part.program.update(state, total)? == AlgorithmProgress::Done;
+        }
+        Ok(if states.iter().all(|(_, done)| *done) { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
+    }
+
+    fn report(&self, _: &ProgramState) -> Result<Vec<ProgressMetric>, LearnError> {
+        Ok(Vec::new())
+    }
+
+    fn finish(&self, state: ProgramState) -> Result<Value, LearnError> {
+        let states = *state.0.downcast::<MemberStates>().map_err(|_| program_mismatch_error("state"))?;
+        self.0.iter().zip(states).map(|(part, (state, _))| part.program.finish(state)).collect()
+    }
+}
+
+/// One step of the programs that have not finished.
+struct SharedScanStep<'a>(Vec<Option<(&'a ScanMember, Box<dyn ProgramStep + 'a>)>>);
+
+impl SharedScanStep<'_> {
+    /// Calls `with` for each active program, with that program's columns and shard state.
+    fn map_members<T>(
+        &self,
+        shard: &EncodedShard,
+        local: &mut ErasedShardState,
+        mut with: impl FnMut(usize, &dyn ProgramStep, &EncodedShard, &mut ErasedShardState) -> T,
+    ) -> Vec<Option<T>> {
+        if local.downcast_ref::<Vec<ErasedShardState>>().is_none_or(|locals| locals.len() != self.0.len()) {
+            *local = Box::new(self.0.iter().map(|_| Box::new(()) as ErasedShardState).collect::<Vec<ErasedShardState>>());
+        }
+        let locals = local.downcast_mut::<Vec<ErasedShardState>>().expect("replaced above");
+        let mut out = Vec::with_capacity(self.0.len());
+        for (at, (step, local)) in self.0.iter().zip(locals).enumerate() {
+            out.push(step.as_ref().map(|(part, step)| {
+                let columns = shard.columns.get(part.columns.clone()).unwrap_or_default().to_vec();
+                let bare = EncodedShard { columns: Vec::new(), ..shard.clone() };
+                with(at, step.as_ref(), &EncodedShard { columns, ..bare }, local)
+            }));
+        }
+        out
+    }
+}
+
+impl ProgramStep for SharedScanStep<'_> {
+    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial> {
+        let partials = self.map_members(shard, local, |_, step, shard, local| step.partial(shard, local));
+        let partials: MemberPartials = partials.into_iter().map(Option::flatten).collect();
+        partials.iter().any(Option::is_some).then(|| combine_partials(partials))
+    }
+
+    fn accumulate(
+        &self,
+        shard: &EncodedShard,
+        local: &mut ErasedShardState,
+        total: &mut Option<ErasedPartial>,
+    ) -> Result<(), LearnError> {
+        let mut totals = match total.take() {
+            Some(total) => total.into_typed::<MemberPartials>()?,
+            None => self.0.iter().map(|_| None).collect(),
+        };
+        let added = self.map_members(shard, local, |at, step, shard, local| step.accumulate(shard, local, &mut totals[at]));
+        added.into_iter().flatten().collect::<Result<(), LearnError>>()?;
+        *total = totals.iter().any(Option::is_some).then(|| combine_partials(totals));
+        Ok(())
+    }
+
+    fn reads_columns(&self, _: &ErasedShardState) -> bool {
+        true
+    }
+
+    fn shard_state_bytes(&self, _: &ErasedShardState) -> usize {
+        0
+    }
+
+    fn estimate_total_bytes(&self) -> usize {
+        self.0.iter().flatten().map(|(_, step)| step.estimate_total_bytes()).sum()
+    }
+}

@@ -1,0 +1,367 @@
+//! Arbitrary-precision binary floating point with correct rounding to `f64`, used to evaluate exact sums.
+
+use super::limbs::LimbVec;
+
+/// The exact number ± limbs · 2^exponent. It is normalized to have no leading zero limbs and no trailing zero bits.
+/// Zero has no limbs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BigFloat {
+    negative: bool,
+    limbs: LimbVec,
+    exponent: i32,
+}
+
+/// A number truncated to its leading 64 bits, plus a sticky bit for correct rounding.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TruncatedFloat {
+    negative: bool,
+    /// The significand. Its top bit is set unless the number is zero.
+    bits: u64,
+    /// The exponent of the lowest bit of `bits`.
+    exponent: i32,
+    /// Whether any nonzero bits were truncated.
+    sticky: bool,
+}
+
+impl BigFloat {
+    /// ± limbs · 2^exponent.
+    pub fn new(negative: bool, mut limbs: LimbVec, exponent: i32) -> Self {
+        let Some(last) = limbs.iter().rposition(|l| *l != 0) else {
+            return Self { negative: false, limbs: LimbVec::zeros(0), exponent: 0 };
+        };
+        let first = limbs.iter().take_while(|l| **l == 0).count();
+        let bit = limbs[first].trailing_zeros();
+        if first > 0 || bit > 0 {
+            for i in first..=last {
+                let above = if bit == 0 || i == last { 0 } else { limbs[i + 1] << (64 - bit) };
+                limbs[i - first] = limbs[i] >> bit | above;
+            }
+        }
+        limbs.truncate(last - first + 1);
+        if limbs.last() == Some(&0) {
+            limbs.truncate(last - first);
+        }
+        Self { negative, limbs, exponent: exponent + 64 * first as i32 + bit as i32 }
+    }
+
+    /// Converts an unsigned integer.
+    pub fn from_u64(n: u64) -> Self {
+        Self::new(false, LimbVec::from_iter([n]), 0)
+    }
+
+    pub fn is_zero(&self) -> bool {
+        self.limbs.is_empty()
+    }
+
+    pub fn negative(&self) -> bool {
+        self.negative
+    }
+
+    /// Returns the significand, which is odd unless the number is zero.
+    pub fn limbs(&self) -> &[u64] {
+        &self.limbs
+    }
+
+    pub fn exponent(&self) -> i32 {
+        self.exponent
+    }
+
+    /// Returns the exact product.
+    pub fn times(&self, other: &Self) -> Self {
+        let mut limbs = LimbVec::zeros(self.limbs.len() + other.limbs.len());
+        for (i, a) in self.limbs.iter().enumerate() {
+            let mut carry = 0;
+            for (b, limb) in other.limbs.iter().zip(&mut limbs[i..]) {
+                let sum = u128::from(*a) * u128::from(*b) + u128::from(*limb) + u128::from(carry);
+                (*limb, carry) = (sum as u64, (sum >> 64) as u64);
+            }
+            limbs[i + other.limbs.len()] = carry;
+        }
+        Self::new(self.negative ^ other.negative, limbs, self.exponent + other.exponent)
+    }
+
+    /// Returns the exact difference.
+    pub fn minus(&self, other: &Self) -> Self {
+        if other.is_zero() {
+            return self.clone();
+        }
+        if self.is_zero() {
+            return Self { negative: !other.negative, ..other.clone() };
+        }
+        let exponent = self.exponent.min(other.exponent);
+        let length = self.length_at(exponent).max(other.length_at(exponent)) + 1;
+        let (mut ours, mut theirs) = (self.limbs_at(exponent, length), other.limbs_at(exponent, length));
+        if self.negative != other.negative {
+            add(&mut ours, &theirs);
+            return Self::new(self.negative, ours, exponent);
+        }
+        if ours.iter().rev().ge(theirs.iter().rev()) {
+            subtract(&mut ours, &theirs);
+            Self::new(self.negative, ours, exponent)
+        } else {
+            subtract(&mut theirs, &ours);
+            Self::new(!self.negative, theirs, exponent)
+        }
+    }
+
+    /// Returns an upper bound on the number of limbs needed to express the magnitude with a smaller exponent.
+    fn length_at(&self, exponent: i32) -> usize {
+        self.limbs.len() + (self.exponent - exponent) as usize / 64 + 1
+    }
+
+    /// Returns the magnitude rescaled to a smaller exponent, zero-extended to `length` limbs.
+    fn limbs_at(&self, exponent: i32, length: usize) -> LimbVec {
+        shifted_left(&self.limbs, (self.exponent - exponent) as u32, length)
+    }
+
+    /// Rounds to the nearest `f64` (ties to even), overflowing to infinity.
+    pub fn round_to_f64(&self) -> f64 {
+        self.truncated().round_to_f64()
+    }
+
+    fn truncated(&self) -> TruncatedFloat {
+        let Some(top) = self.limbs.last() else { return TruncatedFloat::ZERO };
+        let zeros = top.leading_zeros();
+        let below = if self.limbs.len() > 1 { self.limbs[self.limbs.len() - 2] } else { 0 };
+        let (bits, rest) = match zeros {
+            0 => (*top, below),
+            _ => (top << zeros | below >> (64 - zeros), below << zeros),
+        };
+        let sticky = rest != 0 || self.limbs.len() > 2;
+        let exponent = self.exponent + 64 * (self.limbs.len() as i32 - 1) - zeros as i32;
+        TruncatedFloat { negative: self.negative, bits, exponent, sticky }
+    }
+
+    /// Divides by a nonzero number, to at least 63 bits. This computes one digit of Algorithm D in Knuth, "The Art of
+    /// Computer Programming", volume 2, section 4.3.1.
+    pub fn divided_by(&self, divisor: &Self) -> TruncatedFloat {
+        if self.is_zero() {
+            return TruncatedFloat::ZERO;
+        }
+        let length = self.limbs.len().max(divisor.limbs.len());
+        // Align the top bits, so that divisor · 2^62 <= dividend · 2^63 < divisor · 2^64.
+        let (dividend_shift, divisor_shift) = (normalizing_shift(&self.limbs, length), normalizing_shift(&divisor.limbs, length));
+        let mut remainder = shifted_left(&self.limbs, dividend_shift + 63, length + 1);
+        let divisor_limbs = shifted_left(&divisor.limbs, divisor_shift, length);
+        let mut digit = estimate_quotient_digit(&remainder, &divisor_limbs);
+        let mut is_negative = subtract_times(&mut remainder, &divisor_limbs, digit);
+        while is_negative {
+            digit -= 1;
+            is_negative = !add(&mut remainder, &divisor_limbs);
+        }
+        let zeros = digit.leading_zeros();
+        let exponent = self.exponent - divisor.exponent + divisor_shift as i32 - dividend_shift as i32 - 63 - zeros as i32;
+        let sticky = remainder.iter().any(|l| *l != 0);
+        TruncatedFloat { negative: self.negative ^ divisor.negative, bits: digit << zeros, exponent, sticky }
+    }
+}
+
+/// Returns the left shift that moves the top bit of `limbs` to the top of a number of `length` limbs.
+fn normalizing_shift(limbs: &[u64], length: usize) -> u32 {
+    64 * (length - limbs.len()) as u32 + limbs.last().map_or(0, |top| top.leading_zeros())
+}
+
+/// Returns `limbs` times 2^places in `length` limbs, which must be enough to hold it.
+fn shifted_left(limbs: &[u64], places: u32, length: usize) -> LimbVec {
+    let (words, bits) = (places as usize / 64, places % 64);
+    let mut moved = LimbVec::zeros(length);
+    let mut carry = 0;
+    for (to, limb) in moved[words..].iter_mut().zip(limbs) {
+        *to = limb << bits | carry;
+        carry = if bits == 0 { 0 } else { limb >> (64 - bits) };
+    }
+    if carry != 0 {
+        moved[words + limbs.len()] = carry;
+    }
+    moved
+}
+
+/// Estimates a quotient digit from the top limbs. The estimate is at most 2 too large.
+fn estimate_quotient_digit(rest: &[u64], divisor: &[u64]) -> u64 {
+    let top = divisor[divisor.len() - 1];
+    let [low, high] = [rest[rest.len() - 2], rest[rest.len() - 1]];
+    if high >= top {
+        return u64::MAX;
+    }
+    ((u128::from(high) << 64 | u128::from(low)) / u128::from(top)) as u64
+}
+
+/// Subtracts `digit * divisor` from `rest`, which is one limb longer than `divisor`. Returns `true` if the result
+/// wrapped below zero.
+fn subtract_times(rest: &mut [u64], divisor: &[u64], digit: u64) -> bool {
+    let mut carry = 0;
+    let mut borrow = false;
+    for (i, limb) in rest.iter_mut().enumerate() {
+        let product = u128::from(divisor.get(i).copied().unwrap_or(0)) * u128::from(digit) + u128::from(carry);
+        carry = (product >> 64) as u64;
+        (*limb, borrow) = limb.borrowing_sub(product as u64, borrow);
+    }
+    borrow
+}
+
+/// Adds `term` in place, and returns the carry.
+fn add(limbs: &mut [u64], term: &[u64]) -> bool {
+    let mut carry = false;
+    for (i, limb) in limbs.iter_mut().enumerate() {
+        (*limb, carry) = limb.carrying_add(term.get(i).copied().unwrap_or(0), carry);
+    }
+    carry
+}
+
+/// Subtracts `term` in place. It must not exceed `limbs`.
+fn subtract(limbs: &mut [u64], term: &[u64]) {
+    let mut borrow = false;
+    for (limb, term) in limbs.iter_mut().zip(term) {
+        (*limb, borrow) = limb.borrowing_sub(*term, borrow);
+    }
+}
+
+impl TruncatedFloat {
+    const ZERO: Self = Self { negative: false, bits: 0, exponent: 0, sticky: false };
+
+    /// ± magnitude · 2^exponent.
+    #[inline]
+    pub fn from_u128(negative: bool, magnitude: u128, exponent: i32) -> Self {
+        if magnitude == 0 {
+            return Self::ZERO;
+        }
+        let zeros = magnitude.leading_zeros();
+        let moved = magnitude << zeros;
+        Self { negative, bits: (moved >> 64) as u64, exponent: exponent + 64 - zeros as i32, sticky: moved as u64 != 0 }
+    }
+
+    /// Returns ± magnitude · 2^exponent / count, to at least 63 bits. `count` must not be zero.
+    pub fn quotient(negative: bool, magnitude: u128, exponent: i32, count: u64) -> Self {
+        if magnitude == 0 {
+            return Self::ZERO;
+        }
+        let (zeros, places) = (magnitude.leading_zeros(), count.leading_zeros());
+        let (moved, divisor) = (magnitude << zeros, u128::from(count << places));
+        // The dividend is in [2^126, 2^127) and the divisor in [2^63, 2^64), so the quotient has 63 or 64 bits.
+        let (digit, rest) = ((moved >> 1) / divisor, (moved >> 1) % divisor);
+        let (digit, sticky) = (digit as u64, rest != 0 || moved & 1 == 1);
+        let normal = digit.leading_zeros();
+        let exponent = exponent + 1 - zeros as i32 + places as i32 - normal as i32;
+        Self { negative, bits: digit << normal, exponent, sticky }
+    }
+
+    /// Rounds to the nearest `f64` (ties to even), overflowing to infinity.
+    #[inline]
+    pub fn round_to_f64(self) -> f64 {
+        let sign = u64::from(self.negative) << 63;
+        let top = self.exponent + 63;
+        if self.bits == 0 || top < -1075 {
+            return f64::from_bits(sign);
+        }
+        if top > 1023 {
+            return f64::from_bits(sign | f64::INFINITY.to_bits());
+        }
+        let normal = top >= -1022;
+        let dropped = if normal { 11 } else { 11 + (-1022 - top) as u32 };
+        let significand = self.round_bits(dropped);
+        // A significand of 2^53 carries into the exponent, as it should.
+        let upper = if normal { ((top + 1022) as u64) << 52 } else { 0 };
+        f64::from_bits(sign | (upper + significand))
+    }
+
+    /// Drops the lowest `dropped` bits (1 to 64), rounding to nearest with ties to even.
+    #[inline]
+    fn round_bits(self, dropped: u32) -> u64 {
+        let bits = u128::from(self.bits);
+        let (truncated, rest) = ((bits >> dropped) as u64, bits & ((1 << dropped) - 1));
+        let half = 1u128 << (dropped - 1);
+        let up = (rest > half) | (rest == half) & (self.sticky | (truncated & 1 == 1));
+        truncated + u64::from(up)
+    }
+
+    /// Rounds the number to 53 bits and returns its square root, or NaN if it is negative.
+    pub fn sqrt(self) -> f64 {
+        if self.bits == 0 {
+            return 0.0;
+        }
+        if self.negative {
+            return f64::NAN;
+        }
+        let (significand, exponent) = (self.round_bits(11) as f64, self.exponent + 11);
+        let odd = exponent.rem_euclid(2);
+        let root = (significand * f64::from(1 + odd)).sqrt();
+        let half = (exponent - odd) / 2;
+        // Scale in two steps, of which only the second can round.
+        root * power_of_two(half / 2) * power_of_two(half - half / 2)
+    }
+}
+
+/// Returns 2^exponent, which must be a normal `f64`.
+fn power_of_two(exponent: i32) -> f64 {
+    f64::from_bits(((exponent + 1023) as u64) << 52)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn number(x: i128, exponent: i32) -> BigFloat {
+        let magnitude = x.unsigned_abs();
+        BigFloat::new(x < 0, LimbVec::from_iter([magnitude as u64, (magnitude >> 64) as u64]), exponent)
+    }
+
+    #[test]
+    fn integers_round_to_the_nearest_with_ties_to_even() {
+        let cases = [
+            (0, 0, 0.0),
+            (1, 0, 1.0),
+            (-3, -1, -1.5),
+            ((1 << 53) + 1, 0, 9_007_199_254_740_992.0),
+            ((1 << 53) + 3, 0, 9_007_199_254_740_996.0),
+            ((1 << 54) + 3, 0, 18_014_398_509_481_988.0),
+            ((1 << 117) + (1 << 64) + 1, -64, 9_007_199_254_740_994.0),
+            (1, -1074, f64::from_bits(1)),
+            (1, -1075, 0.0),
+            (3, -1076, f64::from_bits(1)),
+            (3, -1075, f64::from_bits(2)),
+            (-1, -1076, -0.0),
+            (1, 1024, f64::INFINITY),
+            ((1 << 54) - 1, 970, f64::INFINITY),
+            ((1 << 53) - 1, 971, f64::MAX),
+            ((1 << 53) - 1, -1075, f64::MIN_POSITIVE),
+        ];
+        for (x, exponent, expected) in cases {
+            assert_eq!(number(x, exponent).round_to_f64().to_bits(), f64::to_bits(expected), "{x} · 2^{exponent}");
+        }
+    }
+
+    #[test]
+    fn division_and_sqrt_match_f64() {
+        let values = [1.0, 3.0, 7.5, 0.1, -0.3, 1e300, 1e-300, 5e-324, f64::MAX, 123_456_789.0, -1e-5, 2.5e17];
+        for a in values {
+            for b in values {
+                let exact = |x: f64| {
+                    let mut sum = crate::reproducible::ExactAccumulator::<2>::default();
+                    sum.add(x);
+                    sum.to_big_float()
+                };
+                assert_eq!(exact(a).divided_by(&exact(b)).round_to_f64().to_bits(), (a / b).to_bits(), "{a} / {b}");
+                let root = number(1, 0).times(&exact(a)).divided_by(&number(1, 0)).sqrt();
+                assert!(a < 0.0 && root.is_nan() || root.to_bits() == a.sqrt().to_bits(), "root of {a}: {root}");
+            }
+        }
+    }
+
+    #[test]
+    fn long_division_covers_every_branch_of_the_digit_estimate() {
+        // (2^128 − 1) / (2^64 − 1) = 2^64 + 1.
+        let long = BigFloat::new(false, LimbVec::from_iter([u64::MAX, u64::MAX]), 0);
+        let short = BigFloat::new(false, LimbVec::from_iter([u64::MAX]), 0);
+        assert_eq!(long.divided_by(&short).round_to_f64(), 18_446_744_073_709_551_616.0);
+        assert!(!long.divided_by(&short).sticky || long.divided_by(&short).bits == 1 << 63);
+        // A divisor with a small second limb: the first estimate is too large.
+        let divisor = BigFloat::new(false, LimbVec::from_iter([u64::MAX, 0, 1 << 63]), 0);
+        let digit = BigFloat::new(false, LimbVec::from_iter([u64::MAX - 4]), 0);
+        let product = divisor.times(&digit);
+        let quotient = product.divided_by(&divisor);
+        assert_eq!((quotient.bits, quotient.exponent, quotient.sticky), (u64::MAX - 4, 0, false));
+        let less = product.minus(&BigFloat::from_u64(1)).divided_by(&divisor);
+        assert!(less.sticky && less.round_to_f64() == 18_446_744_073_709_551_616.0);
+        assert_eq!(product.minus(&product), BigFloat::from_u64(0));
+    }
+}

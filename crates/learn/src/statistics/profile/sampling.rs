@@ -1,0 +1,47 @@
+//! Bernoulli sampling of training rows for profiles. The selection depends only on the seed, the shard index and the
+//! row's position.
+
+use serde::{Deserialize, Serialize};
+
+use crate::philox::RandomStream;
+use crate::shard::{DataSplit, EncodedShard};
+
+/// The target sample size. A proportion of 5% then has a standard error of about 0.2 percentage points.
+pub const PROFILE_SAMPLE_ROWS: u64 = 1 << 14;
+
+/// Selects a reproducible random sample of a dataset's training rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProfileSampler {
+    /// The job's seed.
+    pub seed: u64,
+    /// The number of rows in the dataset.
+    pub rows: u64,
+    /// The number of edges in each column's drift histogram, or 0 to store no histograms.
+    #[serde(default)]
+    pub edges: u64,
+}
+
+impl ProfileSampler {
+    /// Returns the number of histogram edges per column. It shrinks beyond 100 columns, and is always a multiple of 10
+    /// so that the deciles are edges.
+    pub(crate) fn edges_per_column(&self, columns: usize) -> Option<u64> {
+        (self.edges > 0).then(|| (self.edges * 10 / columns.max(100) as u64).max(1) * 10)
+    }
+
+    /// Returns the indices of the sampled training rows of a shard, in ascending order.
+    pub(crate) fn sample_rows(&self, shard: &EncodedShard) -> Vec<usize> {
+        self.sample_rows_with_size(shard, PROFILE_SAMPLE_ROWS)
+    }
+
+    /// Returns the sampled training rows of a shard for a total sample size of about `target_size`.
+    pub(crate) fn sample_rows_with_size(&self, shard: &EncodedShard, target_size: u64) -> Vec<usize> {
+        let rows = shard.range(DataSplit::Train);
+        if self.rows <= target_size {
+            return rows.collect();
+        }
+        let threshold = ((u128::from(target_size) << 64) / u128::from(self.rows)) as u64;
+        let stream = RandomStream::new(self.seed, "profile", 0, u64::from(shard.index));
+        rows.filter(|row| stream.bits(*row as u128) < threshold).collect()
+    }
+}

@@ -1,0 +1,170 @@
+//! Bernoulli sample of the training rows from which bins are computed, like LightGBM's `bin_construct_sample_cnt`.
+//!
+//! Whether a row is sampled depends only on the seed, shard and row. Values are stored as order-preserving keys, and
+//! samples are merged by concatenation.
+
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::philox::RandomStream;
+
+use super::bins::clamp_to_f32_range;
+
+/// The target number of sampled rows.
+pub const SAMPLE_ROWS: u64 = 1 << 18;
+/// The number of columns sampled per step, which keeps a partial result below 64 MiB.
+pub const COLUMNS_PER_STEP: usize = 32;
+
+/// Returns the threshold below which a row's 64-bit random key puts it in the sample, or `None` to sample all rows.
+pub fn threshold(rows: u64) -> Option<u64> {
+    if rows <= SAMPLE_ROWS {
+        return None;
+    }
+    Some(((u128::from(SAMPLE_ROWS) << 64) / u128::from(rows)) as u64)
+}
+
+/// Returns the sampled rows among the first `rows` of a shard.
+pub fn sample_rows(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec<u32> {
+    let Some(threshold) = threshold else { return (0..rows as u32).collect() };
+    let stream = RandomStream::new(seed, "bins", 0, u64::from(shard));
+    (0..rows as u32).filter(|&row| stream.bits(u128::from(row)) < threshold).collect()
+}
+
+/// The key of 0.
+const ZERO: u64 = 1 << 63;
+
+/// Maps a number to an order-preserving key. +0 and −0 get the same key. A number with few significant bits has a key
+/// with many trailing zeros.
+pub fn key_of(x: f64) -> u64 {
+    let magnitude = x.to_bits() & !ZERO;
+    if x < 0.0 { ZERO - magnitude } else { ZERO + magnitude }
+}
+
+/// Returns the value of a key; the inverse of [`key_of`].
+pub fn value_of(key: u64) -> f64 {
+    if key < ZERO { -f64::from_bits(ZERO - key) } else { f64::from_bits(key - ZERO) }
+}
+
+/// The sampled values of one column.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ColumnSample {
+    /// The keys of the non-missing values, in any order.
+    pub keys: Vec<u64>,
+    /// The number of missing values.
+    pub missing: u64,
+}
+
+impl ColumnSample {
+    /// Adds a value.
+    pub fn add(&mut self, x: f64) {
+        if x.is_nan() {
+            self.missing += 1;
+        } else {
+            self.keys.push(key_of(clamp_to_f32_range(x)));
+        }
+    }
+
+    /// Adds another sample.
+    pub fn merge(&mut self, other: Self) {
+        if self.keys.is_empty() {
+            self.keys = other.keys;
+        } else {
+            self.keys.extend(other.keys);
+        }
+        self.missing += other.missing;
+    }
+
+    /// Returns all keys in ascending order.
+    pub fn sorted(mut self) -> Vec<u64> {
+        // The keys arrive in sorted runs, which the stable sort merges efficiently.
+        self.keys.sort();
+        self.keys
+    }
+}
+
+/// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
+struct DeltaEncodedKeys<'a> {
+    keys: &'a [u64],
+    zeros: u32,
+}
+
+impl Serialize for DeltaEncodedKeys<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut seq = serializer.serialize_seq(Some(self.keys.len()))?;
+        let mut last = 0;
+        for &key in self.keys {
+            seq.serialize_element(&((key - last) >> self.zeros))?;
+            last = key;
+        }
+        seq.end()
+    }
+}
+
+impl Serialize for ColumnSample {
+    /// Serializes the keys in sorted order, so that equal samples have equal bytes.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut sorted = self.keys.clone();
+        sorted.sort_unstable();
+        let zeros = sorted.iter().fold(ZERO, |all, key| all | key).trailing_zeros();
+        (zeros, DeltaEncodedKeys { keys: &sorted, zeros }, self.missing).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ColumnSample {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (zeros, mut keys, missing) = <(u32, Vec<u64>, u64)>::deserialize(deserializer)?;
+        let mut last = 0u64;
+        for key in &mut keys {
+            last = last.wrapping_add(key.checked_shl(zeros).unwrap_or(0));
+            *key = last;
+        }
+        Ok(Self { keys, missing })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn sample_encoding_is_independent_of_order() {
+        let keys = |values: &[f64]| {
+            let mut out = ColumnSample::default();
+            values.iter().for_each(|&x| out.add(x));
+            out
+        };
+        let mut a = keys(&[3.0, f64::NAN, -1.0]);
+        a.merge(keys(&[2.0, -1.0]));
+        let mut b = keys(&[2.0, -1.0, -1.0]);
+        b.merge(keys(&[f64::NAN, 3.0]));
+        let bytes = crate::program::encode(&a);
+        assert_eq!(bytes, crate::program::encode(&b));
+        let back: ColumnSample = crate::program::decode("keys", &bytes).unwrap();
+        assert_eq!(back.missing, 1);
+        assert_eq!(back.sorted(), b.sorted());
+    }
+
+    #[test]
+    fn keys_preserve_order_and_f32_values_encode_compactly() {
+        let values = [f64::from(f32::MIN), -3.5, -0.1, -1e-300, 0.0, 5e-324, 0.1, 1.0, 1.0f64.next_up(), f64::from(f32::MAX)];
+        assert!(values.windows(2).all(|pair| key_of(pair[0]) < key_of(pair[1])));
+        assert!(values.iter().all(|&x| value_of(key_of(x)) == x) && key_of(-0.0) == key_of(0.0));
+        let size = |step: f64| {
+            let mut keys = ColumnSample::default();
+            (0..1_000).for_each(|i| keys.add(f64::from(i) * step - 30.0));
+            let bytes = crate::program::encode(&keys);
+            assert_eq!(crate::program::decode::<ColumnSample>("keys", &bytes).unwrap().sorted(), keys.sorted());
+            bytes.len()
+        };
+        assert!(size(0.25) < 4_000 && size(0.1) > 6_000, "{} {}", size(0.25), size(0.1));
+    }
+
+    #[test]
+    fn sample_size_is_near_target() {
+        assert_eq!(sample_rows(1, 0, 5, threshold(100)), [0, 1, 2, 3, 4]);
+        let threshold = threshold(SAMPLE_ROWS * 4);
+        let count: usize = (0..16).map(|shard| sample_rows(7, shard, 10_000, threshold).len()).sum();
+        assert!((39_000..41_000).contains(&count), "{count}");
+    }
+}

@@ -1,0 +1,310 @@
+//! Dataset statistics for tree learners, computed in the first pass over the data.
+//!
+//! They provide the counts of invalid values for validation, the weights and sums for the base score, and the category
+//! frequencies for binning.
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::LearnError;
+use crate::math;
+use crate::query_group::{self, query_ranges};
+use crate::shard::{DataSplit, EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
+
+use super::MAX_SHARD_ROWS;
+use super::exact_sum::ExactSum;
+use super::objective::{LinkFunction, TargetDomain, TreeObjective};
+use super::ranking_gradients::NO_QUERY;
+
+/// The minimum class frequency used for the base score, as in LightGBM.
+const MIN_CLASS_FRACTION: f64 = 1e-15;
+
+/// Mergeable statistics of the training and validation rows.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct TreeDatasetStatistics {
+    /// Training rows.
+    pub rows: u64,
+    /// Training rows without a finite target.
+    pub bad_targets: u64,
+    /// Training rows with a missing, infinite or negative weight.
+    pub bad_weights: u64,
+    /// Training rows without a finite offset.
+    pub bad_offsets: u64,
+    /// Training rows whose target is outside the objective's domain.
+    pub odd_targets: u64,
+    /// The training weight of each class. For regression, the two entries are for targets up to 1/2 and above it. For
+    /// ranking, they are the weight of the training queries and 0.
+    pub weights: Vec<ExactSum>,
+    /// Weight of the training rows.
+    pub weight: ExactSum,
+    /// Σ weight · target.
+    pub target: ExactSum,
+    /// The weighted sum of the offsets, or of their exponentials for the log link.
+    pub exposure: ExactSum,
+    /// Weight of the validation rows, or queries.
+    pub validation: ExactSum,
+    /// Validation rows.
+    pub validation_rows: u64,
+    /// The row count of each category of each feature. It is empty for a numeric feature, and a single entry count for
+    /// a sparse one.
+    pub slots: Vec<Vec<u64>>,
+}
+
+impl TreeDatasetStatistics {
+    /// Computes the statistics of a shard.
+    ///
+    /// # Errors
+    /// Returns an error if the shard does not match the schema or objective.
+    pub fn from_shard(schema: &EncodedSchema, objective: TreeObjective, shard: &EncodedShard) -> Result<Self, LearnError> {
+        check_shape(schema, shard)?;
+        let Some(target) = &shard.target else {
+            return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
+        };
+        if objective.outputs() > 1 && shard.offset.is_some() {
+            let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
+            return Err(LearnError::Data(message.into()));
+        }
+        let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
+        let train = shard.range(DataSplit::Train);
+        let mut out = Self { rows: train.len() as u64, ..Self::default() };
+        let (mut weights, mut all, mut sum, mut exposure) = (vec![0.0; objective.outputs().max(2)], 0.0, 0.0, 0.0);
+        for row in train.clone() {
+            let (y, w, o) = (target[row], weight(row), offset(row));
+            out.bad_targets += u64::from(!y.is_finite());
+            out.bad_weights += u64::from(!(w.is_finite() && w >= 0.0));
+            out.bad_offsets += u64::from(!o.is_finite());
+            out.odd_targets += u64::from(y.is_finite() && !is_in_domain(objective.targets(), y));
+            let class = if objective.outputs() > 1 { y as usize } else { usize::from(y > 0.5) };
+            weights[class.min(objective.outputs().max(2) - 1)] += w;
+            all += w;
+            sum += w * y;
+            exposure += match objective.link() {
+                LinkFunction::Identity | LinkFunction::Probability => w * o,
+                LinkFunction::Log => w * math::exp(o),
+                _ => 0.0,
+            };
+        }
+        out.weights = weights.into_iter().map(ExactSum::from_value).collect();
+        out.weight = ExactSum::from_value(all);
+        out.target = ExactSum::from_value(sum);
+        out.exposure = ExactSum::from_value(exposure);
+        let validation = shard.range(DataSplit::Validation);
+        out.validation_rows = validation.len() as u64;
+        out.validation = ExactSum::from_value(validation.filter(|&r| is_usable(target[r], weight(r))).map(weight).sum());
+        if objective.ranking().is_some() {
+            out.use_query_weights(objective, shard, target)?;
+        }
+        out.slots = schema.features.iter().zip(&shard.columns).map(|(f, c)| count_categories(&f.kind, c, &train)).collect();
+        Ok(out)
+    }
+
+    /// Replaces the row weights with query weights. Invalid validation rows are an error here, because their whole
+    /// query could not be evaluated.
+    fn use_query_weights(&mut self, objective: TreeObjective, shard: &EncodedShard, target: &[f64]) -> Result<(), LearnError> {
+        let Some(query) = shard.query.as_ref().filter(|query| query.len() == shard.rows) else {
+            return Err(LearnError::Data(NO_QUERY.into()));
+        };
+        let validation = shard.range(DataSplit::Validation);
+        let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        let bad = |row: &usize| !is_usable(target[*row], weight(*row)) || !is_in_domain(objective.targets(), target[*row]);
+        let bad = validation.clone().filter(bad).count();
+        if bad > 0 {
+            let message =
+                format!("{bad} validation rows of shard {} have a target or weight that is invalid for ranking", shard.index);
+            return Err(LearnError::Data(format!("{message}: correct them in `prepare`")));
+        }
+        let of =
+            |rows| query_ranges(query, rows).map(|rows| query_group::query_weight(shard.weight.as_ref().map(|w| &w[rows]))).sum();
+        self.weights = vec![ExactSum::from_value(of(shard.range(DataSplit::Train))), ExactSum::default()];
+        self.validation = ExactSum::from_value(of(validation));
+        Ok(())
+    }
+
+    /// Returns whether both have the same numbers of classes and categories.
+    pub fn has_same_shape(&self, other: &Self) -> bool {
+        self.weights.len() == other.weights.len() && self.slots.iter().map(Vec::len).eq(other.slots.iter().map(Vec::len))
+    }
+
+    /// Adds the statistics of other shards.
+    pub fn merge(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.bad_targets += other.bad_targets;
+        self.bad_weights += other.bad_weights;
+        self.bad_offsets += other.bad_offsets;
+        self.odd_targets += other.odd_targets;
+        self.weights.iter_mut().zip(&other.weights).for_each(|(a, b)| a.merge(b));
+        self.weight.merge(&other.weight);
+        self.target.merge(&other.target);
+        self.exposure.merge(&other.exposure);
+        self.validation.merge(&other.validation);
+        self.validation_rows += other.validation_rows;
+        for (a, b) in self.slots.iter_mut().zip(other.slots) {
+            a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
+        }
+    }
+
+    /// Checks that the data is valid for training.
+    ///
+    /// # Errors
+    /// Returns an error that describes the first problem found and how to fix it.
+    pub fn check(&self, schema: &EncodedSchema, objective: TreeObjective) -> Result<(), LearnError> {
+        let data = |message: String| Err(LearnError::Data(message));
+        let total = self.rows;
+        let out_of_domain = match objective.targets() {
+            TargetDomain::Any | TargetDomain::Classes => {
+                ("rows have a target other than 0 and 1", "use regression, or set `columns.positive`")
+            }
+            TargetDomain::NotNegative => ("rows have a negative target", "use another objective"),
+            TargetDomain::Positive => ("rows have a target that is not positive", "use another objective"),
+            TargetDomain::Labels(1) => ("rows have a target other than 0 and 1", "use `lambdarank` for graded labels"),
+            TargetDomain::Labels(_) => {
+                ("rows have a target that is not an integer from 0 to 31", "convert the labels in `prepare`")
+            }
+            TargetDomain::Below(_) => ("rows have a target that is none of the classes", "filter them in `prepare`"),
+        };
+        let counts = [
+            (self.bad_targets, "rows have no finite target", "filter them in `prepare`"),
+            (self.bad_weights, "rows have a missing, infinite or negative weight", "correct them in `prepare`"),
+            (self.bad_offsets, "rows have no finite offset", "correct them in `prepare`"),
+            (self.odd_targets, out_of_domain.0, out_of_domain.1),
+        ];
+        if total == 0 {
+            return data("there are no training rows".into());
+        }
+        if let Some((count, problem, remedy)) = counts.into_iter().find(|(count, _, _)| *count > 0) {
+            return data(format!("{count} of {total} training {problem}: {remedy}"));
+        }
+        let weights = self.class_weights();
+        if weights.iter().all(|&w| w == 0.0) {
+            return data(format!("the weights of all {total} training rows are 0"));
+        }
+        if !weights.iter().sum::<f64>().is_finite() || !self.target.value().is_finite() || !self.exposure.value().is_finite() {
+            return data("the sum of the targets, weights or offsets overflows: scale them down".into());
+        }
+        let present: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
+        let required = match objective.targets() {
+            TargetDomain::Classes => Some("both classes"),
+            TargetDomain::Below(_) => Some("at least two classes"),
+            TargetDomain::Any | TargetDomain::NotNegative | TargetDomain::Positive | TargetDomain::Labels(_) => None,
+        };
+        let (&[only], Some(required)) = (present.as_slice(), required) else {
+            return self.check_mean(objective);
+        };
+        let only = schema.classes.get(only).map_or_else(|| only.to_string(), Clone::clone);
+        data(format!("all {total} training rows with a positive weight have the target `{only}`: a classifier needs {required}"))
+    }
+
+    fn check_mean(&self, objective: TreeObjective) -> Result<(), LearnError> {
+        if objective.link() == LinkFunction::Log && self.target.value() <= 0.0 {
+            return Err(LearnError::Data("all targets are 0: there is nothing to learn".into()));
+        }
+        Ok(())
+    }
+
+    /// Returns the training weight of each class.
+    pub fn class_weights(&self) -> Vec<f64> {
+        self.weights.iter().map(ExactSum::value).collect()
+    }
+
+    /// Returns the training weight of each class, multiplied by the class weights `factors`.
+    pub fn weighted(&self, factors: Option<&[f64]>) -> Vec<f64> {
+        let mut out = self.class_weights();
+        out.iter_mut().zip(factors.unwrap_or_default()).for_each(|(w, f)| *w *= f);
+        out
+    }
+
+    /// Returns the base scores: the link function of the mean target, or of each class's frequency.
+    pub fn base_scores(&self, objective: TreeObjective, factors: Option<&[f64]>) -> Vec<f64> {
+        if objective.ranking().is_some() {
+            return vec![0.0];
+        }
+        let mean = |weight: f64| (self.target.value() - self.exposure.value()) / weight;
+        let weights = self.weighted(factors);
+        let fractions = || {
+            let all: f64 = weights.iter().sum();
+            weights.iter().map(move |w| w / all)
+        };
+        match objective.link() {
+            LinkFunction::Identity | LinkFunction::Probability => vec![mean(self.class_weights().iter().sum())],
+            LinkFunction::Log => vec![math::ln(self.target.value() / self.exposure.value())],
+            LinkFunction::Logistic => vec![math::ln(weights[1] / weights[0])],
+            LinkFunction::Softmax => fractions()
+                .map(|fraction| math::ln(if fraction > MIN_CLASS_FRACTION { fraction } else { MIN_CLASS_FRACTION }))
+                .collect(),
+            LinkFunction::Shares => fractions().collect(),
+            // Only imported models use these.
+            LinkFunction::Square | LinkFunction::LogOnePlus | LinkFunction::Step => vec![0.0],
+        }
+    }
+}
+
+/// Returns whether a validation row has a valid target and weight.
+pub fn is_usable(target: f64, weight: f64) -> bool {
+    target.is_finite() && weight.is_finite() && weight >= 0.0
+}
+
+fn is_in_domain(targets: TargetDomain, y: f64) -> bool {
+    match targets {
+        TargetDomain::Any => true,
+        TargetDomain::Classes => y == 0.0 || y == 1.0,
+        TargetDomain::NotNegative => y >= 0.0,
+        TargetDomain::Positive => y > 0.0,
+        TargetDomain::Labels(max) => query_group::is_relevance_label(y, max),
+        TargetDomain::Below(classes) => y >= 0.0 && y < f64::from(classes) && y.fract() == 0.0,
+    }
+}
+
+/// Checks that a shard has the schema's columns, all of the same length.
+///
+/// # Errors
+/// Returns an error that describes the mismatch.
+pub(crate) fn check_shape(schema: &EncodedSchema, shard: &EncodedShard) -> Result<(), LearnError> {
+    let index = shard.index;
+    if shard.columns.len() != schema.features.len() {
+        let (have, want) = (shard.columns.len(), schema.features.len());
+        return Err(LearnError::Data(format!("shard {index} has {have} feature columns, the schema has {want}")));
+    }
+    if shard.rows > MAX_SHARD_ROWS {
+        return Err(LearnError::Data(format!(
+            "shard {index} has {} rows, but tree learners support at most {MAX_SHARD_ROWS} rows per shard",
+            shard.rows
+        )));
+    }
+    for (role, values) in [("target", &shard.target), ("weight", &shard.weight), ("offset", &shard.offset)] {
+        if let Some(values) = values.as_ref().filter(|v| v.len() != shard.rows) {
+            return Err(LearnError::Data(format!("shard {index} has {} {role}s for {} rows", values.len(), shard.rows)));
+        }
+    }
+    for (feature, column) in schema.features.iter().zip(&shard.columns) {
+        let role = match (column, &feature.kind) {
+            (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
+            (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
+            (EncodedColumn::Code(x), FeatureKind::Slots { .. }) if x.len() == shard.rows => continue,
+            (EncodedColumn::Sparse { offsets, .. } | EncodedColumn::Packed { offsets, .. }, kind)
+                if kind.is_sparse() && offsets.len() == shard.rows + 1 =>
+            {
+                continue;
+            }
+            (EncodedColumn::Bytes { .. }, _) => {
+                "a string column cannot be used as a feature; encode it (one_hot, hash) or drop it"
+            }
+            _ => "the encoding does not match the schema",
+        };
+        return Err(LearnError::Data(format!("column `{}` of shard {index}: {role}", feature.name)));
+    }
+    Ok(())
+}
+
+fn count_categories(kind: &FeatureKind, column: &EncodedColumn, rows: &std::ops::Range<usize>) -> Vec<u64> {
+    if let EncodedColumn::Sparse { offsets, .. } | EncodedColumn::Packed { offsets, .. } = column {
+        return vec![u64::from(offsets[rows.end] - offsets[rows.start])];
+    }
+    let (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) = (kind, column) else { return Vec::new() };
+    let mut out = vec![0; names.len()];
+    for &code in &codes[rows.clone()] {
+        if let Some(count) = out.get_mut(code as usize) {
+            *count += 1;
+        }
+    }
+    out
+}

@@ -1,0 +1,577 @@
+//! Feature-parallel split search.
+//!
+//! The features are partitioned into ranges, and each range has an owner. An owner receives the merged histograms of
+//! its range, caches them for histogram subtraction, and returns the best split within the range. The caller picks the
+//! best of these results.
+//!
+//! Queries and results are plain data, and owners are independent, so they can run in one process or on different
+//! machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::kernels::SimdLevel;
+use crate::parallel::map_in_pool;
+use crate::philox::RandomStream;
+
+use super::binned_tree::SplitRule;
+use super::bins::BinMappers;
+use super::gini_split;
+use super::histogram::{GradientPair, Histogram, HistogramFeatures};
+use super::layout::BINS_PER_WORD;
+use super::node_sums::NodeSums;
+use super::params::{SplitRegularization, TreeSettings};
+use super::small_node_rows::SmallNodeRows;
+use super::split::{self, GradientScale, SplitCandidate};
+
+/// If a tree samples at least this fraction of the columns, its histograms are built for all columns.
+const FULL_HISTOGRAM_RATIO: f64 = 0.7;
+
+/// The inputs of split search that are the same for all nodes.
+#[derive(Debug, Clone, Copy)]
+pub struct SplitContext<'a> {
+    /// The tree hyperparameters.
+    pub settings: &'a TreeSettings,
+    /// The regularization, adapted to the number of training rows.
+    pub regularization: &'a SplitRegularization,
+    /// The bins of all features.
+    pub bins: &'a BinMappers,
+    /// The SIMD instruction set.
+    pub level: SimdLevel,
+}
+
+/// A request for the best splits of two sibling nodes, or of the root.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NodeQuery {
+    /// The tree index.
+    pub tree: u32,
+    /// The gradient quantization scale.
+    pub scale: GradientScale,
+    /// The parent of the nodes, or `None` for the root.
+    pub parent: Option<ParentNode>,
+    /// The nodes to evaluate, the smaller one first.
+    pub nodes: Vec<OpenNode>,
+}
+
+/// The parent of two sibling nodes, and the split that created them.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct ParentNode {
+    /// The node index.
+    pub node: u32,
+    /// The number of rows.
+    pub rows: u64,
+    /// The bin column that it was split on.
+    pub feature: u32,
+    /// The bins that went left.
+    pub rule: SplitRule,
+}
+
+/// A leaf that may be split.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct OpenNode {
+    /// The node index.
+    pub node: u32,
+    /// The depth, where the root has depth 0.
+    pub depth: u32,
+    /// The estimated number of rows. For a root, this is unknown until its first histogram arrives.
+    pub rows: u64,
+    /// The gradient and Hessian sums. For a root, they are unknown until its first histogram arrives.
+    pub total: Option<GradientPair>,
+    /// The lower and upper bound on the leaf values below it, from monotone constraints.
+    pub bounds: [f64; 2],
+    /// The features of the splits above it, for interaction constraints.
+    pub used: Vec<u32>,
+}
+
+/// The result of the split search for one node in one feature range.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NodeSplitResult {
+    /// The node index.
+    pub node: u32,
+    /// The exact number of rows.
+    pub rows: u64,
+    /// The gradient and Hessian sums. For a root, this is `None` if the tree uses no feature of the range.
+    pub total: Option<GradientPair>,
+    /// The best split within the range.
+    pub best: Option<SplitCandidate>,
+    /// For a root without a split, whether `min_data_per_group` is the reason.
+    pub is_held_back: bool,
+}
+
+/// Partitions the features into ranges of `width`, rounded up to a multiple of eight. Returns one empty range if there
+/// are no features.
+pub fn feature_ranges(features: usize, width: usize) -> Vec<Range<usize>> {
+    let width = width.next_multiple_of(BINS_PER_WORD).max(BINS_PER_WORD);
+    (0..features.max(1)).step_by(width).map(|first| first..features.min(first + width)).collect()
+}
+
+/// Searches the splits in one range of features, and caches histograms for subtraction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FeatureRangeOwner {
+    range: Range<usize>,
+    /// The cached histograms, keyed by (tree, node). If an entry is missing, the histograms of both children are
+    /// requested.
+    sums: BTreeMap<(u32, u32), NodeSums>,
+}
+
+impl FeatureRangeOwner {
+    /// Creates an owner with an empty cache.
+    pub fn new(range: Range<usize>) -> Self {
+        Self { range, sums: BTreeMap::new() }
+    }
+
+    /// Returns the nodes whose histograms must be built to evaluate `query`.
+    ///
+    /// None are needed if the parent is cached as rows, and only the smaller child if the parent's histogram is cached.
+    /// Otherwise both are needed. Both are also requested if even the larger child is small, because having its rows
+    /// saves later requests.
+    pub fn required_histograms(&self, query: &NodeQuery) -> Vec<u32> {
+        let cached = query.parent.and_then(|parent| Some((parent, self.sums.get(&(query.tree, parent.node))?)));
+        let count = match (cached, query.nodes.as_slice()) {
+            (Some((parent, NodeSums::Rows(_))), _) if self.range.contains(&(parent.feature as usize)) => 0,
+            (Some((_, NodeSums::Packed(_) | NodeSums::Wide(_))), [_, large])
+                if large.rows > SmallNodeRows::max_rows(self.range.len()) as u64 =>
+            {
+                1
+            }
+            _ => query.nodes.len(),
+        };
+        query.nodes.iter().take(count).map(|open| open.node).collect()
+    }
+
+    /// Returns the best split in this range for each node of `query`. `histograms` are those that
+    /// [`FeatureRangeOwner::required_histograms`] listed, merged over all shards.
+    pub fn evaluate(&mut self, context: SplitContext<'_>, query: &NodeQuery, histograms: Vec<Histogram>) -> Vec<NodeSplitResult> {
+        if context.settings.classes_per_tree > 1 {
+            return self.evaluate_multiclass(context, query, histograms);
+        }
+        let tree = query.tree;
+        let parent = query.parent.and_then(|parent| Some((parent, self.sums.remove(&(tree, parent.node))?)));
+        let mut rows = Vec::with_capacity(query.nodes.len());
+        for (open, histogram) in query.nodes.iter().zip(histograms) {
+            rows.push(histogram.rows());
+            self.sums.insert((tree, open.node), histogram.into_sums());
+        }
+        match (parent, query.nodes.as_slice(), rows.as_slice()) {
+            (Some((parent, NodeSums::Rows(small_rows))), [small, large], []) => {
+                let [a, b] = self.split_small_parent(context, query, parent, &small_rows);
+                rows.extend([a.rows() as u64, b.rows() as u64]);
+                self.sums.insert((tree, small.node), NodeSums::Rows(a));
+                self.sums.insert((tree, large.node), NodeSums::Rows(b));
+            }
+            // Histogram subtraction: the larger sibling is the parent minus the smaller one.
+            (Some((parent, sums)), [small, large], &[small_count]) => {
+                let rest = parent.rows - small_count;
+                let sums = sums.subtract(&self.sums[&(tree, small.node)], rest);
+                rows.push(rest);
+                self.sums.insert((tree, large.node), sums);
+            }
+            _ => {}
+        }
+        query.nodes.iter().zip(rows).map(|(open, rows)| self.search(context, query, open, rows)).collect()
+    }
+
+    /// Evaluates the queries of one step in parallel, each with its histograms. They must all have different parents.
+    pub(super) fn evaluate_all(
+        &mut self,
+        context: SplitContext<'_>,
+        queries: Vec<(NodeQuery, Vec<Histogram>)>,
+    ) -> Vec<Vec<NodeSplitResult>> {
+        const MIN_FEATURES: usize = 32;
+        let is_large = queries.len() * self.range.len() >= MIN_FEATURES;
+        // Give each query a temporary owner that holds only its parent's histogram.
+        let detach = |(query, histograms): (NodeQuery, Vec<Histogram>)| {
+            let parent = query.parent.and_then(|parent| self.sums.remove_entry(&(query.tree, parent.node)));
+            (Self { range: self.range.clone(), sums: parent.into_iter().collect() }, query, histograms)
+        };
+        let evaluated = map_in_pool(queries.into_iter().map(detach).collect(), is_large, |(mut owner, query, histograms)| {
+            let results = owner.evaluate(context, &query, histograms);
+            (owner.sums, results)
+        });
+        let attach = |(sums, results): (BTreeMap<(u32, u32), NodeSums>, Vec<NodeSplitResult>)| {
+            self.sums.extend(sums);
+            results
+        };
+        evaluated.into_iter().map(attach).collect()
+    }
+
+    /// Like [`Self::evaluate`], but for multiclass trees, with one histogram per node and class.
+    fn evaluate_multiclass(
+        &mut self,
+        context: SplitContext<'_>,
+        query: &NodeQuery,
+        mut histograms: Vec<Histogram>,
+    ) -> Vec<NodeSplitResult> {
+        let (tree, classes) = (query.tree, context.settings.classes_per_tree);
+        let parent = query.parent.and_then(|parent| Some((parent, self.sums.remove(&(tree, parent.node))?)));
+        let nodes: Vec<(u64, gini_split::ClassHistograms)> = match parent {
+            Some((parent, NodeSums::Rows(small_rows))) if histograms.is_empty() => {
+                let children = self.split_small_parent(context, query, parent, &small_rows);
+                children
+                    .into_iter()
+                    .map(|small_rows| (small_rows.rows() as u64, gini_split::ClassHistograms::Rows(small_rows)))
+                    .collect()
+            }
+            _ => std::iter::from_fn(|| {
+                let rest = histograms.split_off(classes.min(histograms.len()));
+                let node_histograms = std::mem::replace(&mut histograms, rest);
+                (!node_histograms.is_empty()).then(|| {
+                    (node_histograms.iter().map(Histogram::rows).sum(), gini_split::ClassHistograms::new(node_histograms))
+                })
+            })
+            .collect(),
+        };
+        let result = |(open, (rows, node)): (&OpenNode, (u64, gini_split::ClassHistograms))| {
+            let info = gini_split::GiniNodeInfo { rows, scale: query.scale, first: self.range.start };
+            let search = gini_split::GiniSplitSearch::new(context.regularization, context.bins, info, &node, classes);
+            let random = NodeRandomness::new(context.settings, tree, open.node);
+            let best = (may_split(context.settings, open.depth, rows) && !search.is_pure()).then(|| {
+                let find = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
+                self.search_sampled_features(context, tree, open, find, || true)
+            });
+            let result =
+                NodeSplitResult { node: open.node, rows, total: Some(search.total()), best: best.flatten(), is_held_back: false };
+            if let (gini_split::ClassHistograms::Rows(small_rows), true) = (node, result.best.is_some()) {
+                self.sums.insert((tree, open.node), NodeSums::Rows(small_rows));
+            }
+            result
+        };
+        query.nodes.iter().zip(nodes).map(result).collect()
+    }
+
+    /// Partitions the rows of a small parent into the nodes of `query`, in the query's order.
+    fn split_small_parent(
+        &self,
+        context: SplitContext<'_>,
+        query: &NodeQuery,
+        parent: ParentNode,
+        small_rows: &SmallNodeRows,
+    ) -> [SmallNodeRows; 2] {
+        let missing = context.bins.features[parent.feature as usize].missing_bin();
+        let [left, right] = small_rows.split(parent.feature as usize - self.range.start, parent.rule, missing);
+        // The left child has the lower node index.
+        let small_is_left = query.nodes.first().map(|open| open.node) < query.nodes.get(1).map(|open| open.node);
+        if small_is_left { [left, right] } else { [right, left] }
+    }
+
+    /// Finds the best split of one node from its cached histogram.
+    fn search(&self, context: SplitContext<'_>, query: &NodeQuery, open: &OpenNode, rows: u64) -> NodeSplitResult {
+        let (tree, settings) = (query.tree, context.settings);
+        let Some(sums) = self.sums.get(&(tree, open.node)) else {
+            return NodeSplitResult { node: open.node, rows, total: open.total, best: None, is_held_back: false };
+        };
+        // Every row is in exactly one bin of each feature, so any feature that the tree uses gives the totals.
+        let first = || {
+            let columns = context.bins.columns_of(sample_tree_features(settings, context.bins, tree));
+            columns.into_iter().map(|j| j as usize).find(|j| self.range.contains(j))
+        };
+        let total = open.total.or_else(|| first().map(|j| sums.reader().feature(j - self.range.start).total()));
+        let mut result = NodeSplitResult { node: open.node, rows, total, best: None, is_held_back: false };
+        if let (Some(total), true) = (total, may_split(settings, open.depth, rows)) {
+            let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open.bounds };
+            let view = split::NodeHistogram { sums, first: self.range.start, totals };
+            let random = NodeRandomness::new(settings, tree, open.node);
+            let find = |limits: &SplitRegularization, features: &[u32]| {
+                split::find_best_split(
+                    context.level,
+                    limits,
+                    context.bins,
+                    view,
+                    features,
+                    |j| random.threshold(j),
+                    |j| random.tie_breaker(j),
+                )
+            };
+            // Only fall back to unsampled features at the root. Stopping early at deeper nodes improves binary forests
+            // (by 11% on birthwt in `bench/trees/small_tables.py`).
+            let is_mixed = || open.depth == 0 && !matches!(sums, NodeSums::Rows(few) if few.has_constant_ratio());
+            result.best =
+                self.search_sampled_features(context, tree, open, |features| find(context.regularization, features), is_mixed);
+            // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
+            if open.depth == 0 && result.best.is_none() && context.regularization.min_data_per_group > 1 {
+                let limits = SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
+                result.is_held_back =
+                    self.search_sampled_features(context, tree, open, |features| find(&limits, features), || false).is_some();
+            }
+        }
+        result
+    }
+
+    /// Returns the best split among the features sampled for a node.
+    ///
+    /// If there is none and `is_mixed` holds, a forest tries the remaining features one at a time in sampling order, as
+    /// scikit-learn does. Otherwise trees would stop early whenever the sampled features are constant.
+    fn search_sampled_features(
+        &self,
+        context: SplitContext<'_>,
+        tree: u32,
+        open: &OpenNode,
+        find: impl Fn(&[u32]) -> Option<SplitCandidate>,
+        is_mixed: impl Fn() -> bool,
+    ) -> Option<SplitCandidate> {
+        let (sampled, others) = sample_node_features(context, tree, open);
+        let columns_in_range = |features: Vec<u32>| {
+            let mut columns = context.bins.columns_of(features);
+            columns.retain(|&j| self.range.contains(&(j as usize)));
+            columns
+        };
+        let found = find(&columns_in_range(sampled));
+        if found.is_some() || !context.settings.forest || others.is_empty() || !is_mixed() {
+            return found;
+        }
+        let mut fallbacks = others.into_iter().zip(1..);
+        fallbacks.find_map(|(feature, turn)| Some(SplitCandidate { turn, ..find(&columns_in_range(vec![feature]))? }))
+    }
+
+    /// Evicts a node that will not be split.
+    pub fn evict(&mut self, tree: u32, node: u32) {
+        self.sums.remove(&(tree, node));
+    }
+
+    /// Evicts all histograms except those of the given (tree, node) pairs.
+    pub(super) fn retain(&mut self, nodes: &BTreeSet<(u32, u32)>) {
+        self.sums.retain(|key, _| nodes.contains(key));
+    }
+
+    /// Returns the heap size of the cached histograms.
+    pub(super) fn count_bytes(&self) -> usize {
+        let width =
+            |sums: &NodeSums| if matches!(sums, NodeSums::Wide(_)) { size_of::<GradientPair>() } else { size_of::<u64>() };
+        self.sums.values().map(|sums| sums.len() * width(sums)).sum()
+    }
+
+    /// Evicts all nodes of a tree.
+    pub fn evict_tree(&mut self, tree: u32) {
+        self.sums.retain(|key, _| key.0 != tree);
+    }
+
+    /// Evicts the histograms that do not fit into `budget` cells, giving priority to earlier trees and nodes. Returns
+    /// the remaining budget.
+    pub fn shrink(&mut self, mut budget: usize) -> usize {
+        self.sums.retain(|_, sums| match budget.checked_sub(sums.len()) {
+            Some(left) => {
+                budget = left;
+                true
+            }
+            None => false,
+        });
+        budget
+    }
+}
+
+/// Returns whether `max_depth` and `min_samples_leaf` allow splitting a node of this depth and row count.
+pub fn may_split(settings: &TreeSettings, depth: u32, rows: u64) -> bool {
+    settings.max_depth.is_none_or(|max_depth| depth < max_depth)
+        && rows >= 2 * u64::from(settings.regularization.min_samples_leaf)
+}
+
+/// Returns the features sampled for a tree, in ascending order.
+fn sample_tree_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> Vec<u32> {
+    sample_features(
+        (0..bins.source_count() as u32).collect(),
+        settings.colsample_bytree,
+        RandomStream::new(settings.seed, "columns of a tree", settings.tree_seed_index(tree), 0),
+    )
+}
+
+/// Returns the columns for which a tree's histograms are built.
+pub fn histogram_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> HistogramFeatures {
+    let (chosen, count) = (bins.columns_of(sample_tree_features(settings, bins, tree)), bins.features.len());
+    if chosen.len() as f64 >= FULL_HISTOGRAM_RATIO * count as f64 {
+        HistogramFeatures::All
+    } else {
+        HistogramFeatures::Some(chosen)
+    }
+}
+
+/// The random streams of a node, other than column sampling.
+pub(super) struct NodeRandomness<'a> {
+    settings: &'a TreeSettings,
+    thresholds: RandomStream,
+    tie_breakers: RandomStream,
+}
+
+impl<'a> NodeRandomness<'a> {
+    pub fn new(settings: &'a TreeSettings, tree: u32, node: u32) -> Self {
+        let stream = |purpose: &str| RandomStream::new(settings.seed, purpose, settings.tree_seed_index(tree), u64::from(node));
+        Self { settings, thresholds: stream("threshold"), tie_breakers: stream("equal splits") }
+    }
+
+    /// Returns the random bits that choose a feature's threshold, or `None` unless thresholds are random.
+    pub fn threshold(&self, feature: u32) -> Option<u64> {
+        self.settings.random_thresholds.then(|| self.thresholds.bits(u128::from(feature)))
+    }
+
+    /// Returns the random key that breaks ties between features in a forest.
+    ///
+    /// In small nodes, many features give the same partition. Always taking the first would make the trees too similar.
+    pub fn tie_breaker(&self, feature: u32) -> u64 {
+        if self.settings.forest && self.settings.trees > 1 { self.tie_breakers.bits(u128::from(feature)) } else { 0 }
+    }
+}
+
+/// Returns the features sampled for a node in ascending order, and the other permitted features in sampling order.
+fn sample_node_features(context: SplitContext<'_>, tree: u32, open: &OpenNode) -> (Vec<u32>, Vec<u32>) {
+    let settings = context.settings;
+    let mut features = sample_tree_features(settings, context.bins, tree);
+    if !settings.interactions.is_empty() {
+        let groups = settings.interactions.iter().filter(|g| open.used.iter().all(|u| g.contains(u)));
+        let allowed: Vec<u32> = groups.flatten().copied().collect();
+        features.retain(|j| allowed.contains(j));
+    }
+    let stream = RandomStream::new(settings.seed, "columns of a node", settings.tree_seed_index(tree), u64::from(open.node));
+    sample_features_with_rest(features, settings.colsample_bynode, stream)
+}
+
+/// Samples a fraction of `features`, at least one, in ascending order.
+fn sample_features(features: Vec<u32>, fraction: f64, stream: RandomStream) -> Vec<u32> {
+    sample_features_with_rest(features, fraction, stream).0
+}
+
+/// Like `sample_features`, but also returns the remaining features in sampling order.
+fn sample_features_with_rest(mut features: Vec<u32>, fraction: f64, stream: RandomStream) -> (Vec<u32>, Vec<u32>) {
+    if fraction >= 1.0 || features.is_empty() {
+        return (features, Vec::new());
+    }
+    let count = ((features.len() as f64 * fraction + 0.5) as usize).max(1);
+    features.sort_by_cached_key(|&j| (stream.bits(u128::from(j)), j));
+    let others = features.split_off(count);
+    features.sort_unstable();
+    (features, others)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::collections::BTreeMap;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::algorithms::gradient_boosting::from_params;
+    use crate::program::{decode, encode};
+    use crate::shard::EncodedSchema;
+    use crate::trees::CELLS;
+    use crate::trees::bins::FeatureBins;
+    use crate::trees::split::GradientScale;
+
+    const FEATURES: usize = 56;
+
+    fn pseudorandom(i: usize, j: usize) -> i64 {
+        let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);
+        x ^= x >> 31;
+        x = x.wrapping_mul(0x94d0_49bb_1331_11eb);
+        (x >> 40) as i64
+    }
+
+    /// Builds the histogram of `rows`. The gradient depends weakly on features 9 and 41.
+    fn cells(rows: std::ops::Range<usize>, range: &Range<usize>) -> Histogram {
+        let mut sums = vec![[0; 2]; range.len() * CELLS];
+        let count = rows.len() as u64;
+        for row in rows {
+            let bin = |feature: usize| (pseudorandom(row, feature) % 12) as usize;
+            let gradient = pseudorandom(row, 99) % 1_000 - 500 + 40 * (bin(9) as i64) - 30 * (bin(41) as i64);
+            for feature in range.clone() {
+                let cell = &mut sums[(feature - range.start) * CELLS + bin(feature)];
+                *cell = [cell[0] + gradient, cell[1] + 300];
+            }
+        }
+        Histogram::from_sums(range.len(), count, NodeSums::from_pairs(sums, count))
+    }
+
+    /// Evaluates a query on every owner. Each histogram is merged from two parts of its rows.
+    fn evaluate_on_owners(
+        rules: SplitContext<'_>,
+        owners: &mut [FeatureRangeOwner],
+        query: &NodeQuery,
+        nodes: &[Range<usize>],
+    ) -> Vec<Vec<NodeSplitResult>> {
+        let query: NodeQuery = decode("question", &encode(query)).unwrap();
+        let answer = |owner: &mut FeatureRangeOwner| {
+            let needed = owner.required_histograms(&query);
+            let histogram = |rows: &Range<usize>| {
+                let middle = rows.start + rows.len() / 3;
+                let mut out = cells(middle..rows.end, &owner.range);
+                out.merge(cells(rows.start..middle, &owner.range));
+                out
+            };
+            let histograms = nodes.iter().take(needed.len()).map(histogram).collect();
+            owner.evaluate(rules, &query, histograms)
+        };
+        owners.iter_mut().map(answer).collect()
+    }
+
+    fn best(answers: &[Vec<NodeSplitResult>], node: usize) -> Option<SplitCandidate> {
+        let all = answers.iter().filter_map(|own| own[node].best.clone());
+        all.reduce(|a, b| if b.is_better_than(&a) { b } else { a })
+    }
+
+    #[test]
+    fn splits_are_independent_of_range_width_and_result_order() {
+        let params: BTreeMap<_, _> = serde_json::from_value(json!({"objective": "squared_error", "seed": 2})).unwrap();
+        let mut settings = from_params(&params, &EncodedSchema::default(), SimdLevel::detect()).unwrap().settings;
+        let features = vec![FeatureBins::from_edges((0..11).map(f64::from).collect()); FEATURES];
+        let bins = BinMappers { features, ..BinMappers::default() };
+        for fraction in [1.0, 0.4] {
+            settings.colsample_bytree = fraction;
+            let regularization = &settings.regularization;
+            let rules = SplitContext { settings: &settings, regularization, bins: &bins, level: SimdLevel::detect() };
+            let open = |node, depth, rows, total| OpenNode {
+                node,
+                depth,
+                rows,
+                total,
+                bounds: [f64::NEG_INFINITY, f64::INFINITY],
+                used: vec![],
+            };
+            let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 };
+            let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open(0, 0, 0, None)] };
+            let total = |rows| Some(cells(rows, &(0..8)).into_sums().total());
+            let children = NodeQuery {
+                parent: Some(ParentNode {
+                    node: 0,
+                    rows: 3_000,
+                    feature: 9,
+                    rule: SplitRule::Below { bin: 5, missing_left: false },
+                }),
+                nodes: vec![open(1, 1, 900, total(0..900)), open(2, 1, 2_100, total(900..3_000))],
+                ..root.clone()
+            };
+            let mut want = None;
+            for (width, count) in [(FEATURES, 1), (32, 2), (8, 7)] {
+                let mut owners: Vec<FeatureRangeOwner> =
+                    feature_ranges(FEATURES, width).into_iter().map(FeatureRangeOwner::new).collect();
+                assert_eq!(owners.len(), count);
+                let mut first = evaluate_on_owners(rules, &mut owners, &root, std::slice::from_ref(&(0..3_000)));
+                // One owner loses its cache, so it needs the histograms of both children.
+                owners.last_mut().unwrap().evict(3, 0);
+                let needs: Vec<usize> = owners.iter().map(|owner| owner.required_histograms(&children).len()).collect();
+                assert_eq!((needs.iter().sum::<usize>(), needs[count - 1]), (count + 1, 2));
+                let mut second = evaluate_on_owners(rules, &mut owners, &children, &[0..900, 900..3_000]);
+                let forward = [best(&first, 0), best(&second, 0), best(&second, 1)];
+                first.reverse();
+                second.reverse();
+                assert_eq!([best(&first, 0), best(&second, 0), best(&second, 1)], forward);
+                assert!(forward.iter().all(Option::is_some));
+                assert!(second.iter().flatten().all(|a| a.rows == [900, 2_100][a.node as usize - 1]));
+                assert_eq!(want.get_or_insert_with(|| forward.clone()), &forward, "{count} ranges");
+            }
+        }
+    }
+
+    #[test]
+    fn histogram_cache_respects_its_budget() {
+        let mut owner = FeatureRangeOwner::new(0..8);
+        for node in 0..5 {
+            owner.sums.insert((1, node), NodeSums::Packed(vec![0; 8 * CELLS]));
+        }
+        assert_eq!((owner.shrink(3 * 8 * CELLS + 100), owner.sums.len()), (100, 3));
+        assert!(
+            (0..3).all(|node| owner.sums.contains_key(&(1, node))),
+            "the earliest nodes, which have the most rows, must stay cached"
+        );
+        assert_eq!((owner.shrink(0), owner.sums.len()), (0, 0));
+    }
+}

@@ -1,0 +1,114 @@
+//! Gain prefilter: a cheap test of whether any threshold of a feature can match the best split so far.
+//!
+//! The test uses `f32` and no division, and errs toward accepting. It rejects most features at a third of the cost of
+//! the full search, and never changes which split is chosen.
+//!
+//! It rewrites G²/H + G'²/H' >= T as G²·H' + G'²·H >= T·H·H'. All terms are positive, so the relative rounding error
+//! stays small. `l1`, leaf bounds and monotone constraints can be ignored, because they only lower the gain.
+
+use crate::kernels::simd::SimdKernel;
+use crate::kernels::{SimdLevel, SimdVector};
+
+use super::CELLS;
+use super::histogram::{GradientPair, pack_sums};
+
+/// The factor that lowers the target score by about 100 times the rounding error of `f32`.
+const SAFETY_MARGIN: f64 = 1.0 - 1e-5;
+/// No product overflows while `l2` and the target score are at most this, or underflows while the score is at least its
+/// inverse.
+const MAX_MAGNITUDE: f64 = 1e12;
+
+/// The prefilter for a node of at most 65,536 rows, with the combined score that the children must reach. All values
+/// are in quantized units.
+#[derive(Clone, Copy)]
+pub(super) struct GainPrefilter {
+    total: u64,
+    min_hessian: i32,
+    l2: f32,
+    target_score: f32,
+}
+
+impl GainPrefilter {
+    /// Creates a prefilter. `min_hessian` is the minimum Hessian sum of a child, and is at least 1. Returns `None` if
+    /// the values are outside the safe range of `f32`.
+    pub fn new(total: GradientPair, min_hessian: f64, l2: f64, target_score: f64) -> Option<Self> {
+        let is_in_range = l2 <= MAX_MAGNITUDE && (1.0 / MAX_MAGNITUDE..=MAX_MAGNITUDE).contains(&target_score);
+        is_in_range.then(|| Self {
+            total: pack_sums(total),
+            min_hessian: min_hessian as i32,
+            l2: l2 as f32,
+            target_score: (target_score * SAFETY_MARGIN) as f32,
+        })
+    }
+
+    /// Returns whether any threshold of a feature may reach the target score. `missing` is its missing-value bin, the
+    /// last one in use.
+    pub fn passes(self, level: SimdLevel, cells: &[u64; CELLS], missing: usize) -> bool {
+        let test =
+            |extra_left| level.run(PrefilterKernel { filter: self, cells: &cells[..missing.next_multiple_of(32)], extra_left });
+        test(0) || (cells[missing] != 0 && test(cells[missing]))
+    }
+}
+
+/// Tests all thresholds, with `extra_left` added to the left child. Thresholds past the last bin leave the right child
+/// too small.
+struct PrefilterKernel<'a> {
+    filter: GainPrefilter,
+    cells: &'a [u64],
+    extra_left: u64,
+}
+
+impl SimdKernel for PrefilterKernel<'_> {
+    type Output = bool;
+
+    #[inline(always)]
+    fn run<V: SimdVector>(self) -> bool {
+        let GainPrefilter { total, min_hessian, l2, target_score } = self.filter;
+        let (mut sums, mut sum) = ([0u64; CELLS], self.extra_left);
+        for (out, cell) in sums.iter_mut().zip(self.cells) {
+            sum = sum.wrapping_add(*cell);
+            *out = sum;
+        }
+        // SAFETY: a `u64` has the size of two `i32` values and at least their alignment, and every bit pattern is
+        // valid.
+        let halves: &[[i32; 2]; CELLS] = unsafe { &*(&raw const sums).cast() };
+        let low = usize::from(cfg!(target_endian = "big"));
+        let mut passed = 0u32;
+        for half in &halves[..self.cells.len()] {
+            let (lg, lh) = (half[1 - low], half[low]);
+            let (rg, rh) = (((total >> 32) as i32).wrapping_sub(lg), (total as i32).wrapping_sub(lh));
+            let is_large = lh.min(rh) >= min_hessian;
+            let (lg, lh, rg, rh) = (lg as f32, lh as f32 + l2, rg as f32, rh as f32 + l2);
+            passed = passed.wrapping_add(u32::from(is_large & (lg * lg * rh + rg * rg * lh >= target_score * lh * rh)));
+        }
+        passed > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::philox::RandomStream;
+    use crate::trees::histogram::{pack, unpack};
+
+    #[test]
+    fn accepts_the_best_score_and_rejects_higher_targets() {
+        for case in 0..400usize {
+            let (stream, missing) = (RandomStream::new(1, "cells", case as u64, 0), 3 + case % 253);
+            let sample = |at: usize| (stream.bits(at as u128) % (16 << (case % 19))) as i32;
+            let cell =
+                |bin| if bin < missing + case % 2 { pack(sample(bin) - sample(bin + 300), 1 + sample(bin + 600)) } else { 0 };
+            let cells: [u64; CELLS] = std::array::from_fn(cell);
+            let before = |end: usize, more: u64| unpack(cells[..end].iter().fold(more, |sum, cell| sum.wrapping_add(*cell)));
+            let (total, l2) = (before(CELLS, 0), (case % 3) as f64 * 1e4);
+            let side = |g: i64, h: i64| if h > 0 { g as f64 * g as f64 / (h as f64 + l2) } else { f64::NEG_INFINITY };
+            let lefts = (1..=missing).flat_map(|end| [before(end, 0), before(end, cells[missing])]);
+            let best = lefts.map(|[g, h]| side(g, h) + side(total[0] - g, total[1] - h)).fold(0.0, f64::max);
+            for level in SimdLevel::available() {
+                let passes =
+                    |target| GainPrefilter::new(total, 1.0, l2, target).map(|screen| screen.passes(level, &cells, missing));
+                assert_eq!([passes(best), passes(best * 1.001)], [Some(true), Some(false)], "case {case}");
+            }
+        }
+    }
+}

@@ -1,0 +1,446 @@
+//! Multiclass trees with the Gini criterion, as in scikit-learn's forests.
+//!
+//! The gain of a split is its reduction in Gini impurity over all classes. Each node has one histogram per class. The
+//! finished tree is converted into one tree per class, omitting the splits that do not affect that class.
+//!
+//! Sums of weights and of their squares are integers, so a gain depends only on the rows and not on how they were
+//! represented.
+
+use super::binned_tree::{BinnedSplit, BinnedTree, SplitRule, node_splits};
+use super::bins::{BinMappers, FeatureBins};
+use super::categorical_split;
+use super::histogram::{GradientPair, Histogram};
+use super::node_sums::NodeSums;
+use super::params::SplitRegularization;
+use super::partial::LeafSum;
+use super::small_node_rows::SmallNodeRows;
+use super::sparse::histogram::SparseHistogram;
+use super::split::{
+    GradientScale, NodeTotals, SplitCandidate, SplitEvaluator, nearest_edge_to_midpoint, random_missing_left,
+    random_threshold_bin,
+};
+
+/// The maximum of classes times columns for a multiclass tree, which corresponds to 48 MiB of cells per node. Above
+/// this, each class gets its own trees.
+pub const MAX_CLASS_COLUMNS: usize = 1 << 13;
+
+/// The per-class histograms of a node.
+#[derive(Debug)]
+pub enum ClassHistograms<'a> {
+    /// The rows of a small node, each with its class in place of the gradient.
+    Rows(SmallNodeRows),
+    /// One histogram per class.
+    Cells(Vec<NodeSums>),
+    /// The sums of all classes over sparse features.
+    Sparse(&'a SparseHistogram),
+}
+
+/// The weight of some rows of one class in one bin.
+#[derive(Debug, Clone, Copy)]
+struct BinClassWeight {
+    bin: u8,
+    class: u32,
+    weight: u64,
+}
+
+impl ClassHistograms<'_> {
+    /// Combines one histogram per class.
+    pub fn new(histograms: Vec<Histogram>) -> Self {
+        let sums: Vec<NodeSums> = histograms.into_iter().map(Histogram::into_sums).collect();
+        if !sums.iter().all(|sums| matches!(sums, NodeSums::Rows(_))) {
+            return Self::Cells(sums);
+        }
+        let per_class = sums.into_iter().enumerate().filter_map(|(class, sums)| match sums {
+            NodeSums::Rows(per_class) => Some(per_class.with_class(class as i32)),
+            _ => None,
+        });
+        let all = per_class.reduce(|mut all, per_class| {
+            all.append(per_class);
+            all
+        });
+        Self::Rows(all.unwrap_or_default())
+    }
+
+    /// Returns the quantized weight of each class.
+    fn weights(&self, classes: usize) -> Vec<u64> {
+        match self {
+            ClassHistograms::Cells(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
+            ClassHistograms::Sparse(histogram) => histogram.totals().iter().map(|total| total[1] as u64).collect(),
+            ClassHistograms::Rows(few) => {
+                let mut out = vec![0; classes];
+                few.words().iter().step_by(few.stride()).for_each(|&word| out[class_of(word)] += u64::from(word as u32));
+                out
+            }
+        }
+    }
+
+    /// Replaces `out` with the (bin, class, weight) entries of a feature, in any order.
+    fn entries(&self, bins: &BinMappers, feature: usize, out: &mut Vec<BinClassWeight>) {
+        out.clear();
+        match self {
+            ClassHistograms::Sparse(histogram) => {
+                histogram
+                    .for_each_weight(bins, feature as u32, |bin, class, weight| out.push(BinClassWeight { bin, class, weight }));
+            }
+            ClassHistograms::Rows(few) => {
+                let entry =
+                    |(bin, word): (u8, u64)| BinClassWeight { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
+                out.extend(few.column(feature).map(entry));
+            }
+            ClassHistograms::Cells(sums) => {
+                let mut occupied = Vec::new();
+                for (class, sums) in sums.iter().enumerate() {
+                    sums.reader().occupied_bins(feature, &mut occupied);
+                    out.extend(occupied.iter().map(|&(bin, [_, h])| BinClassWeight {
+                        bin,
+                        class: class as u32,
+                        weight: h as u64,
+                    }));
+                }
+            }
+        }
+    }
+}
+
+fn class_of(word: u64) -> usize {
+    (word >> 32) as usize
+}
+
+/// Converts an integer to the nearest `f64`.
+fn u128_to_f64(x: u128) -> f64 {
+    // Both conversions give the same result, but the one from `u64` is faster and usually applies.
+    u64::try_from(x).map_or_else(|_| x as f64, |x| x as f64)
+}
+
+/// Incrementally computes the Gini gain while rows move to the left child.
+struct GiniScan<'a> {
+    /// The weight of each class in the node.
+    class_weights: &'a [u64],
+    total: u64,
+    /// The minimum weight of a child.
+    min_weight: f64,
+    /// The parent's score: Σ weight² over the classes, divided by the total weight.
+    parent_score: f64,
+    /// The weight of each class in the left child.
+    left: Vec<u64>,
+    left_weight: u64,
+    left_squares: u128,
+    /// Σ weight² over the classes of the right child.
+    right_squares: u128,
+}
+
+fn sum_of_squares(weights: &[u64]) -> u128 {
+    weights.iter().map(|&w| u128::from(w) * u128::from(w)).sum()
+}
+
+impl GiniScan<'_> {
+    /// Moves all rows to the right child.
+    fn clear(&mut self) {
+        self.left.fill(0);
+        (self.left_weight, self.left_squares, self.right_squares) = (0, 0, sum_of_squares(self.class_weights));
+    }
+
+    /// Moves an entry to the left child.
+    fn add(&mut self, entry: &BinClassWeight) {
+        let (class, weight) = (entry.class as usize, u128::from(entry.weight));
+        let (left, right) = (u128::from(self.left[class]), u128::from(self.class_weights[class] - self.left[class]));
+        self.left_squares += weight * (2 * left + weight);
+        self.right_squares -= weight * (2 * right - weight);
+        self.left[class] += entry.weight;
+        self.left_weight += entry.weight;
+    }
+
+    /// Returns the gain in quantized units, or `None` if a child is too small.
+    fn gain(&self) -> Option<f64> {
+        let right = self.total - self.left_weight;
+        if (self.left_weight as f64) < self.min_weight || (right as f64) < self.min_weight {
+            return None;
+        }
+        Some(
+            u128_to_f64(self.left_squares) / self.left_weight as f64 + u128_to_f64(self.right_squares) / right as f64
+                - self.parent_score,
+        )
+    }
+}
+
+/// The best split of one feature.
+struct GiniSplit {
+    gain: f64,
+    rule: SplitRule,
+    left: u64,
+}
+
+/// The properties of a node other than its histograms.
+#[derive(Debug, Clone, Copy)]
+pub struct GiniNodeInfo {
+    /// The number of rows.
+    pub rows: u64,
+    /// The quantization scale.
+    pub scale: GradientScale,
+    /// The first feature of the range.
+    pub first: usize,
+}
+
+/// The search for a node's best Gini split.
+pub struct GiniSplitSearch<'a> {
+    regularization: &'a SplitRegularization,
+    bins: &'a BinMappers,
+    info: GiniNodeInfo,
+    node: &'a ClassHistograms<'a>,
+    weights: Vec<u64>,
+}
+
+impl<'a> GiniSplitSearch<'a> {
+    /// Creates a search over `classes` classes.
+    pub fn new(
+        regularization: &'a SplitRegularization,
+        bins: &'a BinMappers,
+        info: GiniNodeInfo,
+        node: &'a ClassHistograms<'a>,
+        classes: usize,
+    ) -> Self {
+        Self { regularization, bins, info, node, weights: node.weights(classes) }
+    }
+
+    /// Returns the node's sums. The gradient is 0, and the Hessian is the total weight.
+    pub fn total(&self) -> GradientPair {
+        [0, self.weights.iter().sum::<u64>() as i64]
+    }
+
+    /// Returns whether the node contains at most one class.
+    pub fn is_pure(&self) -> bool {
+        self.weights.iter().filter(|&&weight| weight > 0).count() < 2
+    }
+
+    fn evaluator(&self) -> SplitEvaluator {
+        let bounds = [f64::NEG_INFINITY, f64::INFINITY];
+        SplitEvaluator::new(
+            self.regularization,
+            &NodeTotals { rows: self.info.rows, total: self.total(), scale: self.info.scale, bounds },
+        )
+    }
+
+    /// Returns the best split among `features`, like [`super::split::find_best_split`].
+    ///
+    /// A split with zero gain is accepted unless `min_split_gain` is set, because splits below it may still have a
+    /// gain.
+    pub fn best(
+        &self,
+        features: &[u32],
+        bits: impl Fn(u32) -> Option<u64>,
+        tie_breaker: impl Fn(u32) -> u64,
+    ) -> Option<SplitCandidate> {
+        let (evaluator, total) = (self.evaluator(), self.total()[1] as u64);
+        let parent_score = u128_to_f64(sum_of_squares(&self.weights)) / total as f64;
+        let left = vec![0; self.weights.len()];
+        let mut scan = GiniScan {
+            class_weights: &self.weights,
+            total,
+            min_weight: evaluator.min_hessian,
+            parent_score,
+            left,
+            left_weight: 0,
+            left_squares: 0,
+            right_squares: 0,
+        };
+        let (mut entries, mut best): (_, Option<SplitCandidate>) = (Vec::new(), None);
+        for &feature in features {
+            self.node.entries(self.bins, feature as usize - self.info.first, &mut entries);
+            let found = match (&self.bins.features[feature as usize], bits(feature)) {
+                (FeatureBins::Numeric { places, .. }, Some(bits)) => random_numeric_split(&mut scan, &entries, places, bits),
+                (FeatureBins::Numeric { edges, places }, None) => {
+                    entries.sort_unstable_by_key(|entry| entry.bin);
+                    search_numeric(&mut scan, &entries, edges, places)
+                }
+                (FeatureBins::Categories { count, .. }, bits) => {
+                    entries.sort_unstable_by_key(|entry| entry.bin);
+                    self.search_categorical(&mut scan, &evaluator, &entries, usize::from(*count), bits)
+                }
+            };
+            let Some(GiniSplit { gain, rule, left }) = found else { continue };
+            let gain = gain * evaluator.units[1];
+            let is_enough = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;
+            let sums = [[0, left as i64], [0, (total - left) as i64]];
+            let gain = if gain > 0.0 { gain } else { 0.0 };
+            let found = SplitCandidate {
+                gain,
+                feature,
+                rule,
+                left: sums[0],
+                right: sums[1],
+                more_l2: 0.0,
+                lot: tie_breaker(feature),
+                turn: 0,
+            };
+            if is_enough && best.as_ref().is_none_or(|best| found.is_better_than(best)) {
+                best = Some(found);
+            }
+        }
+        best
+    }
+
+    /// Returns the best categorical split. The candidates are the best one-vs-rest category set of each class.
+    fn search_categorical(
+        &self,
+        scan: &mut GiniScan<'_>,
+        evaluator: &SplitEvaluator,
+        entries: &[BinClassWeight],
+        count: usize,
+        bits: Option<u64>,
+    ) -> Option<GiniSplit> {
+        let mut occupied: Vec<(u8, GradientPair)> = Vec::new();
+        for entry in entries {
+            match occupied.last_mut() {
+                Some((bin, sums)) if *bin == entry.bin => sums[1] += entry.weight as i64,
+                _ => occupied.push((entry.bin, [0, entry.weight as i64])),
+            }
+        }
+        if occupied.len() < 2 {
+            return None;
+        }
+        let mut best: Option<GiniSplit> = None;
+        let mut try_rule = |rule: SplitRule| {
+            scan.clear();
+            entries.iter().filter(|entry| rule.goes_left(entry.bin, count as u8)).for_each(|entry| scan.add(entry));
+            if let Some(gain) = scan.gain().filter(|&gain| best.as_ref().is_none_or(|best| gain > best.gain)) {
+                best = Some(GiniSplit { gain, rule, left: scan.left_weight });
+            }
+        };
+        if let Some(bits) = bits {
+            try_rule(SplitRule::Among(categorical_split::random_left_bins(&occupied, count, bits)));
+            return best;
+        }
+        let total = evaluator.total[1] as i128;
+        for (class, &class_weight) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
+            // Use the bin's expected weight of this class minus its actual weight as the gradient.
+            for (_, sums) in &mut occupied {
+                sums[0] = (i128::from(sums[1]) * i128::from(class_weight) / total) as i64;
+            }
+            let mut at = 0;
+            for entry in entries {
+                at += usize::from(occupied[at].0 != entry.bin);
+                occupied[at].1[0] -= if entry.class as usize == class { entry.weight as i64 } else { 0 };
+            }
+            if let Some(found) = categorical_split::find_best_split(self.regularization, evaluator, &occupied, count) {
+                try_rule(found.rule);
+            }
+        }
+        best
+    }
+}
+
+/// Returns a split whose threshold and default direction are chosen by the random `bits`.
+fn random_numeric_split(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], centers: &[f64], bits: u64) -> Option<GiniSplit> {
+    let value_bins = || entries.iter().map(|entry| usize::from(entry.bin)).filter(|&bin| bin < centers.len());
+    let (ends, count) = value_bins().fold(([centers.len(), 0], 0), |([a, b], count), bin| ([a.min(bin), b.max(bin)], count + 1));
+    let has_missing = count < entries.len();
+    if count == 0 || (ends[0] == ends[1] && !has_missing) {
+        return None;
+    }
+    let (bin, side) = (random_threshold_bin(centers, ends, bits), random_missing_left(ends[0] < ends[1], bits));
+    let goes_left = |at: usize| if at == centers.len() { side } else { at <= bin };
+    scan.clear();
+    entries.iter().filter(|entry| goes_left(usize::from(entry.bin))).for_each(|entry| scan.add(entry));
+    let (gain, left) = (scan.gain()?, scan.left_weight);
+    let missing_left = if has_missing { side } else { 2 * left >= scan.total };
+    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left })
+}
+
+/// Returns the best threshold of a numeric feature, trying missing values on both sides.
+fn search_numeric(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], edges: &[f64], centers: &[f64]) -> Option<GiniSplit> {
+    let values = entries.partition_point(|entry| usize::from(entry.bin) < centers.len());
+    let (values, missing) = entries.split_at(values);
+    if values.first()?.bin == values.last()?.bin && missing.is_empty() {
+        return None;
+    }
+    // The gain, the last occupied left bin, the first occupied right bin, whether missing values go left, and the left
+    // weight.
+    let mut best: Option<(f64, usize, usize, bool, u64)> = None;
+    for with_missing in [false, true] {
+        if with_missing && missing.is_empty() {
+            break;
+        }
+        scan.clear();
+        if with_missing {
+            missing.iter().for_each(|entry| scan.add(entry));
+        }
+        for (i, entry) in values.iter().enumerate() {
+            scan.add(entry);
+            let (bin, next) = (usize::from(entry.bin), values.get(i + 1).map_or(centers.len(), |next| usize::from(next.bin)));
+            if bin == next {
+                continue;
+            }
+            if let Some(gain) = scan.gain().filter(|&gain| best.is_none_or(|best| gain > best.0)) {
+                best = Some((gain, bin, next, with_missing, scan.left_weight));
+            }
+        }
+    }
+    let (gain, bin, next, with_missing, left) = best?;
+    let bin = nearest_edge_to_midpoint(edges, centers, [bin, next]);
+    // If the node has no missing values, the default direction is the heavier child.
+    let missing_left = if missing.is_empty() { 2 * left >= scan.total } else { with_missing };
+    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left })
+}
+
+/// Converts a multiclass tree into one tree per class. `sums` holds one sum per leaf and class, in leaf-major order.
+pub fn into_class_trees(
+    splits: &[BinnedSplit],
+    taken: &[u32],
+    base: &[f64],
+    weight_scale: f64,
+    sums: &[LeafSum],
+) -> Vec<BinnedTree> {
+    let (classes, split_of) = (base.len(), node_splits(splits));
+    // The weight of each class in each node.
+    let mut weights = vec![0i64; split_of.len() * classes];
+    let mut rows = vec![0u64; split_of.len()];
+    let leaves = split_of.iter().enumerate().filter(|(_, split)| split.is_none()).map(|(node, _)| node);
+    for (node, sums) in leaves.zip(sums.chunks(classes)) {
+        weights[node * classes..][..classes].iter_mut().zip(sums).for_each(|(weight, sum)| *weight = sum.weight);
+        rows[node] = sums.iter().map(|sum| sum.rows).sum();
+    }
+    for (i, split) in splits.iter().enumerate().rev() {
+        let (node, left) = (split.node as usize, 2 * i + 1);
+        for class in 0..classes {
+            weights[node * classes + class] = weights[left * classes + class] + weights[(left + 1) * classes + class];
+        }
+        rows[node] = rows[left] + rows[left + 1];
+    }
+    let covers: Vec<i64> = weights.chunks(classes).map(|own| own.iter().sum()).collect();
+    let class_fraction = |node: usize, class: usize| match covers[node] {
+        0 => base[class],
+        all => weights[node * classes + class] as f64 / all as f64,
+    };
+    let class_tree = |(class, base): (usize, &f64)| {
+        // The class fraction of each node, if it is the same in all leaves below. Such subtrees collapse into one leaf.
+        let mut uniform: Vec<Option<f64>> = (0..split_of.len()).map(|node| Some(class_fraction(node, class))).collect();
+        for (i, split) in splits.iter().enumerate().rev() {
+            let (left, right) = (uniform[2 * i + 1], uniform[2 * i + 2]);
+            uniform[split.node as usize] = left.filter(|_| left == right);
+        }
+        let mut out =
+            BinnedTree { splits: Vec::new(), taken: Vec::new(), values: Vec::new(), covers: Vec::new(), rows: Vec::new() };
+        let mut new_index = vec![0; split_of.len()];
+        let mut add = |out: &mut BinnedTree, node: usize| {
+            new_index[node] = out.values.len() as u32;
+            out.values.push(uniform[node].map_or(0.0, |class_fraction| class_fraction - base));
+            out.covers.push(covers[node] as f64 / weight_scale);
+            out.rows.push(rows[node]);
+        };
+        add(&mut out, 0);
+        let mut split_nodes = Vec::new();
+        for (i, split) in splits.iter().enumerate().filter(|(_, split)| uniform[split.node as usize].is_none()) {
+            split_nodes.push(split.node as usize);
+            out.taken.push(taken[i]);
+            let score =
+                |node: usize| covers[node] as f64 / weight_scale * class_fraction(node, class) * class_fraction(node, class);
+            let gain = score(2 * i + 1) + score(2 * i + 2) - score(split.node as usize);
+            out.splits.push(BinnedSplit { gain: if gain > 0.0 { gain } else { 0.0 }, ..split.clone() });
+            add(&mut out, 2 * i + 1);
+            add(&mut out, 2 * i + 2);
+        }
+        out.splits.iter_mut().zip(split_nodes).for_each(|(split, node)| split.node = new_index[node]);
+        out
+    };
+    base.iter().enumerate().map(class_tree).collect()
+}

@@ -1,0 +1,233 @@
+//! Boosting initialization: computes the bins, class weights and base scores from the dataset statistics and a row
+//! sample.
+
+use crate::algorithm::{AlgorithmProgress, LearnError};
+use crate::algorithms::scaling::ClassWeight;
+use crate::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
+
+use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};
+use super::bin_sample::{COLUMNS_PER_STEP, ColumnSample, sample_rows};
+use super::bins::{BinMappers, FeatureBins};
+use super::boosting::{BoostingInit, BoostingState, TreeBoosting};
+use super::dataset_statistics::TreeDatasetStatistics;
+use super::partial::TreePartial;
+use super::quantile_leaves::weight_scale_for;
+
+/// Rounds a base score to 40 significant bits. A leaf value can then cancel it exactly, so a leaf whose targets are all
+/// zero predicts exactly zero.
+fn round_base_score(base: f64) -> f64 {
+    const REST: u64 = 1 << 13;
+    if base.is_finite() { f64::from_bits((base.to_bits() + REST / 2) & !(REST - 1)) } else { base }
+}
+
+impl TreeBoosting {
+    /// Returns the numeric features, which are the ones sampled for binning.
+    fn numeric_features(&self) -> Vec<u32> {
+        let features = self.schema.features.iter().enumerate();
+        features.filter(|(_, f)| matches!(f.kind, FeatureKind::Numeric { .. })).map(|(j, _)| j as u32).collect()
+    }
+
+    /// Returns the columns that the next sampling step covers.
+    pub(super) fn next_columns(&self, state: &BoostingState) -> Vec<u32> {
+        self.numeric_features().into_iter().skip(state.numbers.len()).take(COLUMNS_PER_STEP).collect()
+    }
+
+    /// Samples the values of `columns` from the training rows of a shard.
+    pub(super) fn sample(
+        &self,
+        shard: &EncodedShard,
+        columns: &[u32],
+        threshold: Option<u64>,
+    ) -> Result<TreePartial, LearnError> {
+        let rows = sample_rows(self.settings.seed, shard.index, shard.range(DataSplit::Train).len(), threshold);
+        let sample_column = |&column: &u32| {
+            let mut keys = ColumnSample::default();
+            match shard.columns.get(column as usize) {
+                Some(EncodedColumn::F32(x)) => rows.iter().for_each(|&row| keys.add(f64::from(x[row as usize]))),
+                Some(EncodedColumn::F64(x)) => rows.iter().for_each(|&row| keys.add(x[row as usize])),
+                _ => return Err(LearnError::Data(format!("column {column} of shard {} is not numeric", shard.index))),
+            }
+            Ok(keys)
+        };
+        Ok(TreePartial::Sample(columns.iter().map(sample_column).collect::<Result<_, _>>()?))
+    }
+
+    /// Validates and stores the dataset statistics.
+    pub(super) fn apply_statistics(
+        &self,
+        state: &mut BoostingState,
+        stats: TreeDatasetStatistics,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        stats.check(&self.schema, self.objective)?;
+        if self.settings.give_up_above.is_some() && stats.validation.value() <= 0.0 {
+            return Err(LearnError::Data("`prune_above` needs validation rows: set `split.validation`".into()));
+        }
+        if self.settings.early_stopping.is_some() && stats.validation.value() <= 0.0 {
+            return Err(LearnError::Data("`early_stopping` needs validation rows: set `split.validation`".into()));
+        }
+        state.search = self.start_base_search(&stats);
+        state.survey = Some(stats);
+        self.initialize_if_ready(state)
+    }
+
+    /// Computes the bins and base scores, unless more passes over the data are needed first.
+    pub(super) fn initialize_if_ready(&self, state: &mut BoostingState) -> Result<AlgorithmProgress, LearnError> {
+        // Sparse features have a sample of their own, which comes last.
+        if state.search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
+            self.initialize(state)?;
+        }
+        Ok(AlgorithmProgress::Continue)
+    }
+
+    pub(super) fn apply_sample(
+        &self,
+        state: &mut BoostingState,
+        keys: Vec<ColumnSample>,
+    ) -> Result<AlgorithmProgress, LearnError> {
+        self.apply_bins(state, self.compute_bins(keys))
+    }
+
+    /// Computes the bins of each column of a merged sample.
+    pub(super) fn compute_bins(&self, columns: Vec<ColumnSample>) -> Vec<FeatureBins> {
+        let min_data_in_bin =
+            if self.settings.regularization.min_samples_leaf as usize >= MIN_DATA_IN_BIN { MIN_DATA_IN_BIN } else { 1 };
+        columns.into_iter().map(|keys| find_bins(&keys.sorted(), self.settings.max_bins, min_data_in_bin)).collect()
+    }
+
+    /// Stores the bins of the columns that the step sampled.
+    pub(super) fn apply_bins(&self, state: &mut BoostingState, bins: Vec<FeatureBins>) -> Result<AlgorithmProgress, LearnError> {
+        if self.next_columns(state).len() != bins.len() {
+            return Err(LearnError::Data("the bin sample does not match the columns that the step requested".into()));
+        }
+        state.numbers.extend(bins);
+        self.initialize_if_ready(state)
+    }
+
+    /// Assembles the bins of all numeric and categorical features, and completes the initialization.
+    fn initialize(&self, state: &mut BoostingState) -> Result<(), LearnError> {
+        let Some(stats) = &state.survey else {
+            return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
+        };
+        let mut sampled = std::mem::take(&mut state.numbers).into_iter();
+        let (min_count, mut bins, mut extra_columns) =
+            (self.settings.regularization.cat_smooth, BinMappers::default(), Vec::new());
+        for (j, (feature, slots)) in self.schema.features.iter().zip(&stats.slots).enumerate() {
+            let mut columns = match &feature.kind {
+                FeatureKind::Numeric { .. } => sampled.next().into_iter().collect(),
+                _ => category_columns(slots, self.settings.max_bins, min_count),
+            };
+            bins.more.extend(std::iter::repeat_n(j as u32, columns.len() - 1));
+            extra_columns.extend(columns.drain(1..));
+            bins.features.append(&mut columns);
+        }
+        bins.features.append(&mut extra_columns);
+        self.initialize_with_bins(state, bins)
+    }
+
+    /// Stores the bins, and computes the base scores and class weights from the dataset statistics.
+    pub(super) fn initialize_with_bins(&self, state: &mut BoostingState, bins: BinMappers) -> Result<(), LearnError> {
+        let Some(stats) = &state.survey else {
+            return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
+        };
+        let class_weight = self.class_factors(stats);
+        let base = match state.quantile {
+            Some(quantile) => vec![quantile],
+            None => stats.base_scores(self.objective, class_weight.as_deref()).into_iter().map(round_base_score).collect(),
+        };
+        if base.iter().any(|b| !b.is_finite()) {
+            return Err(LearnError::Data("the sum of the targets overflows: scale them down".into()));
+        }
+        let weight_unit = weight_scale_for(match &class_weight {
+            Some(factors) => stats.weighted(Some(factors)).iter().sum(),
+            None => stats.weight.value(),
+        });
+        state.begin = Some(BoostingInit { bins, base, class_weight, weight_unit });
+        Ok(())
+    }
+
+    fn class_factors(&self, stats: &TreeDatasetStatistics) -> Option<Vec<f64>> {
+        match &self.class_weight {
+            ClassWeight::None => None,
+            ClassWeight::Given(factors) => Some(factors.clone()),
+            ClassWeight::Balanced => {
+                let weights = stats.class_weights();
+                let (total, present_classes) = (weights.iter().sum::<f64>(), weights.iter().filter(|&&w| w > 0.0).count() as f64);
+                Some(weights.into_iter().map(|w| if w > 0.0 { total / (present_classes * w) } else { 1.0 }).collect())
+            }
+        }
+    }
+}
+
+/// The maximum number of extra bin columns per categorical feature.
+const MAX_EXTRA_COLUMNS: usize = 15;
+/// The fraction of rows whose categories get their own bins when there are too many categories, as in LightGBM.
+const CATEGORY_COVERAGE: f64 = 0.99;
+
+/// Returns the bin columns of a categorical feature, with one bin per category if they fit.
+///
+/// Otherwise, the most frequent categories get their own bins in the first column, and all others share its last bin.
+/// Extra columns hold the next most frequent categories, and treat all others as missing. Columns are added until
+/// `CATEGORY_COVERAGE` is reached or the remaining categories have fewer than `min_count` rows.
+fn category_columns(counts: &[u64], max_bins: usize, min_count: f64) -> Vec<FeatureBins> {
+    if counts.len() <= max_bins {
+        return vec![FeatureBins::Categories { bins: (0..counts.len()).map(|i| i as u8).collect(), count: counts.len() as u16 }];
+    }
+    let mut order: Vec<usize> = (0..counts.len()).collect();
+    order.sort_by_key(|&i| (std::cmp::Reverse(counts[i]), i));
+    let (first, rest) = order.split_at(max_bins - 1);
+    let column = |categories: &[usize], others: u8, count: usize| {
+        let mut bins = vec![others; counts.len()];
+        let mut categories = categories.to_vec();
+        categories.sort_unstable();
+        categories.iter().enumerate().for_each(|(bin, &slot)| bins[slot] = bin as u8);
+        FeatureBins::Categories { bins, count: count as u16 }
+    };
+    let rows = counts.iter().sum::<u64>() as f64 * CATEGORY_COVERAGE;
+    let mut covered = first.iter().map(|&slot| counts[slot]).sum::<u64>();
+    let wanted = rest.iter().take_while(|&&slot| {
+        let wanted = (covered as f64) < rows && counts[slot] as f64 >= min_count;
+        covered += counts[slot];
+        wanted
+    });
+    let wanted = wanted.count().min(MAX_EXTRA_COLUMNS * max_bins);
+    let extra_columns =
+        rest[..wanted].chunks(max_bins).map(|categories| column(categories, categories.len() as u8, categories.len()));
+    std::iter::once(column(first, (max_bins - 1) as u8, max_bins)).chain(extra_columns).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns, for each bin column, the bin of every category and the number of bins.
+    fn columns(counts: &[u64], max_bins: usize) -> Vec<(Vec<u8>, u16)> {
+        let unpack = |column| match column {
+            FeatureBins::Categories { bins, count } => (bins, count),
+            FeatureBins::Numeric { .. } => (Vec::new(), 0),
+        };
+        category_columns(counts, max_bins, 10.0).into_iter().map(unpack).collect()
+    }
+
+    #[test]
+    fn low_cardinality_gets_one_bin_per_category() {
+        assert_eq!(columns(&[5, 0, 7], 3), [(vec![0, 1, 2], 3)]);
+    }
+
+    #[test]
+    fn high_cardinality_gets_extra_columns() {
+        let counts = [20, 900, 30, 800, 25, 9, 700, 40];
+        let first = (vec![2, 0, 2, 1, 2, 2, 2, 2], 3);
+        // The next three most frequent categories, then the remaining ones with at least ten rows. Category 5 is too
+        // rare.
+        let more = [(vec![3, 3, 0, 3, 3, 3, 1, 2], 3), (vec![0, 2, 2, 2, 1, 2, 2, 2], 2)];
+        assert_eq!(columns(&counts, 3), [&[first][..], &more].concat());
+    }
+
+    #[test]
+    fn extra_columns_stop_at_coverage_or_column_limit() {
+        let counts: Vec<u64> = (0..1_000).map(|i| if i < 300 { 10_000 } else { 20 }).collect();
+        let found = columns(&counts, 255);
+        assert_eq!(found.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [255, 45]);
+        assert_eq!(columns(&vec![50; 10_000], 255).len(), 1 + MAX_EXTRA_COLUMNS);
+    }
+}

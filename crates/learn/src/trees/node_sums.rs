@@ -1,0 +1,204 @@
+//! The merged histogram of a node, in the form used for split search and histogram subtraction.
+//!
+//! A cell is one packed word, (gradient << 32) + Hessian, if neither half can overflow, and a pair of `i64` otherwise.
+//! Packed words are added and subtracted without unpacking. The representation depends only on the number of rows.
+
+use super::CELLS;
+use super::histogram::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
+use super::small_node_rows::{self, SmallNodeRows};
+
+/// The histogram of a range of features, with `CELLS` cells per feature.
+#[derive(Debug, Clone, PartialEq)]
+pub enum NodeSums {
+    /// Packed cells, for at most [`MAX_PACKED_ROWS`] rows.
+    Packed(Vec<u64>),
+    /// Cells of two `i64` values, for any number of rows.
+    Wide(Vec<GradientPair>),
+    /// The rows themselves, for a small node.
+    Rows(SmallNodeRows),
+}
+
+/// The cells of one feature.
+#[derive(Debug, Clone, Copy)]
+pub enum FeatureCells<'a> {
+    /// One packed word per bin.
+    Packed(&'a [u64; CELLS]),
+    /// Two `i64` values per bin.
+    Wide(&'a [GradientPair; CELLS]),
+}
+
+impl NodeSums {
+    /// Creates a histogram from unpacked cells, in the representation for `rows` rows.
+    pub fn from_pairs(pairs: Vec<GradientPair>, rows: u64) -> Self {
+        NodeSums::Wide(pairs).pack_if_possible(rows)
+    }
+
+    /// Packs the cells if `rows` is small enough.
+    fn pack_if_possible(self, rows: u64) -> Self {
+        match self {
+            NodeSums::Wide(pairs) if rows <= MAX_PACKED_ROWS as u64 => {
+                NodeSums::Packed(pairs.into_iter().map(pack_sums).collect())
+            }
+            sums => sums,
+        }
+    }
+
+    /// Returns the number of cells, or the number of words for a node stored as rows.
+    pub fn len(&self) -> usize {
+        match self {
+            NodeSums::Rows(few) => few.words().len(),
+            NodeSums::Packed(words) => words.len(),
+            NodeSums::Wide(pairs) => pairs.len(),
+        }
+    }
+
+    /// Returns whether there are no cells.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns a reader for the cells of individual features.
+    pub fn reader(&self) -> NodeSumsReader<'_> {
+        match self {
+            NodeSums::Packed(words) => NodeSumsReader::Packed(words),
+            NodeSums::Wide(pairs) => NodeSumsReader::Wide(pairs),
+            NodeSums::Rows(few) => NodeSumsReader::Rows(small_node_rows::SmallNodeReader::new(few)),
+        }
+    }
+
+    /// Returns the sums of all rows, or 0 if there are no features.
+    pub fn total(&self) -> GradientPair {
+        match self {
+            NodeSums::Rows(few) => few.total(),
+            sums if sums.is_empty() => [0; 2],
+            sums => sums.reader().feature(0).total(),
+        }
+    }
+
+    /// Subtracts the histogram of a subset of the rows. `rows` is the number of rows that remain.
+    #[must_use]
+    pub fn subtract(mut self, part: &Self, rows: u64) -> Self {
+        match (&mut self, part) {
+            (NodeSums::Packed(all), NodeSums::Packed(part)) => {
+                all.iter_mut().zip(part).for_each(|(all, part)| *all = all.wrapping_sub(*part));
+            }
+            (NodeSums::Wide(all), NodeSums::Packed(part)) => {
+                all.iter_mut().zip(part).for_each(|(all, &part)| subtract(all, unpack(part)));
+            }
+            (NodeSums::Wide(all), NodeSums::Wide(part)) => all.iter_mut().zip(part).for_each(|(all, part)| subtract(all, *part)),
+            (NodeSums::Packed(all), NodeSums::Rows(part)) => {
+                part.for_each_cell(|cell, pair| all[cell] = all[cell].wrapping_sub(pair))
+            }
+            (NodeSums::Wide(all), NodeSums::Rows(part)) => {
+                part.for_each_cell(|cell, pair| subtract(&mut all[cell], unpack(pair)))
+            }
+            (NodeSums::Packed(_), NodeSums::Wide(_)) | (NodeSums::Rows(_), _) => {
+                panic!("cannot subtract a histogram with more rows than its parent")
+            }
+        }
+        self.pack_if_possible(rows)
+    }
+}
+
+/// Reads the cells of individual features, indexed from the start of the histogram's range.
+pub enum NodeSumsReader<'a> {
+    /// Reads [`NodeSums::Packed`].
+    Packed(&'a [u64]),
+    /// Reads [`NodeSums::Wide`].
+    Wide(&'a [GradientPair]),
+    /// Reads [`NodeSums::Rows`].
+    Rows(small_node_rows::SmallNodeReader<'a>),
+}
+
+impl NodeSumsReader<'_> {
+    /// Returns the cells of a feature.
+    ///
+    /// # Panics
+    /// Panics if the feature is out of bounds.
+    #[inline]
+    pub fn feature(&mut self, at: usize) -> FeatureCells<'_> {
+        let range = at * CELLS..(at + 1) * CELLS;
+        match self {
+            NodeSumsReader::Packed(words) => FeatureCells::Packed(words[range].try_into().expect("a feature has `CELLS` cells")),
+            NodeSumsReader::Wide(pairs) => FeatureCells::Wide(pairs[range].try_into().expect("a feature has `CELLS` cells")),
+            NodeSumsReader::Rows(rows) => rows.feature(at),
+        }
+    }
+
+    /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
+    pub fn occupied_bins(&mut self, at: usize, out: &mut Vec<(u8, GradientPair)>) {
+        if let NodeSumsReader::Rows(rows) = self {
+            return rows.occupied_bins(at, out);
+        }
+        let cells = self.feature(at);
+        out.clear();
+        out.extend((0..=u8::MAX).map(|bin| (bin, cells.at(usize::from(bin)))).filter(|(_, sums)| *sums != [0; 2]));
+    }
+}
+
+fn subtract(all: &mut GradientPair, part: GradientPair) {
+    *all = [all[0] - part[0], all[1] - part[1]];
+}
+
+impl FeatureCells<'_> {
+    /// Returns the sums of one bin.
+    pub fn at(&self, bin: usize) -> GradientPair {
+        match self {
+            FeatureCells::Packed(words) => unpack(words[bin]),
+            FeatureCells::Wide(pairs) => pairs[bin],
+        }
+    }
+
+    /// Returns all cells, unpacked.
+    pub fn pairs(&self) -> [GradientPair; CELLS] {
+        match self {
+            FeatureCells::Packed(words) => words.map(unpack),
+            FeatureCells::Wide(pairs) => **pairs,
+        }
+    }
+
+    /// The sum of all cells.
+    pub fn total(&self) -> GradientPair {
+        self.sum_before(CELLS)
+    }
+
+    /// Returns the sum of the cells before `bin`.
+    ///
+    /// # Panics
+    /// Panics if `bin` exceeds the number of cells.
+    pub fn sum_before(&self, bin: usize) -> GradientPair {
+        match self {
+            FeatureCells::Packed(words) => unpack(words[..bin].iter().fold(0, |sum, &word| sum.wrapping_add(word))),
+            FeatureCells::Wide(pairs) => pairs[..bin].iter().fold([0; 2], |sum, pair| [sum[0] + pair[0], sum[1] + pair[1]]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subtraction_works_for_packed_and_wide_cells() {
+        let limit = MAX_PACKED_ROWS as u64;
+        let pairs =
+            |step: i64| -> Vec<GradientPair> { (0..2 * CELLS as i64).map(|i| [step * (i % 7 - 3), step * (i % 5)]).collect() };
+        let rest = |a: i64, b: i64| -> Vec<GradientPair> {
+            pairs(a).iter().zip(pairs(b)).map(|(a, b)| [a[0] - b[0], a[1] - b[1]]).collect()
+        };
+        for (all, part, left) in [
+            (3 * limit, limit / 2, limit + 1),
+            (limit + 10, limit / 2, limit / 2 + 10),
+            (100, 40, 60),
+            (3 * limit, 2 * limit, limit),
+        ] {
+            let sums = NodeSums::from_pairs(pairs(900), all);
+            assert_eq!(matches!(sums, NodeSums::Packed(_)), all <= limit);
+            let out = sums.subtract(&NodeSums::from_pairs(pairs(400), part), left);
+            assert_eq!(matches!(out, NodeSums::Packed(_)), left <= limit);
+            assert_eq!([0, 1].map(|j| out.reader().feature(j).pairs()).concat(), rest(900, 400));
+            let total = rest(900, 400)[CELLS..].iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
+            assert_eq!((out.reader().feature(1).total(), out.reader().feature(0).at(9)), (total, rest(900, 400)[9]));
+        }
+    }
+}

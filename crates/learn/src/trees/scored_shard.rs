@@ -1,0 +1,433 @@
+//! Incremental score cache for a binned shard, and the gradients and losses computed from it.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::LearnError;
+use crate::kernels::SimdLevel;
+use crate::kernels::simd::prefetch_slice;
+use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
+use crate::spill::{SectionReader, StateSection};
+
+use super::active_trees::{ActiveTrees, ActiveTreesHeader};
+use super::binned_tree::{BinnedTree, find_leaf};
+use super::bins::BinMappers;
+use super::boosting::{BoostingInit, PartialTree};
+use super::dataset_statistics::is_usable;
+use super::dropout::DroppedTrees;
+use super::exact_sum::ExactSum;
+use super::gradients::{GradientInputs, GradientSummary, RowGradient, compute_gradients};
+use super::layout::BinnedShard;
+use super::model::TreeModel;
+use super::partial::GradientStatistics;
+use super::partition::RowPartition;
+use super::ranking_gradients::{NO_QUERY, RankingRows, compute_ranking_gradients};
+use super::shard_state::TreeStepContext;
+use super::simd_traversal::SimdTree;
+use super::sparse::layout::SparseBins;
+
+/// A binned shard with its current scores, gradients and row partitions.
+#[derive(Debug)]
+pub(super) struct ScoredShard {
+    pub(super) binned: BinnedShard,
+    /// The number of trees included in `scores`.
+    trees: usize,
+    /// The raw scores of the training and validation rows, in output-major order.
+    scores: Vec<f64>,
+    /// The scores of the warm-start model, if any.
+    warm_start_scores: Option<Vec<f64>>,
+    /// For DART, a round and the contribution of its dropped trees to the scores.
+    dropped_scores: Option<(usize, Vec<f64>)>,
+    /// The gradients of the training rows, in output-major order.
+    pub(super) gradients: Vec<RowGradient>,
+    /// The number of trees for which `gradients` was computed, and the resulting statistics.
+    pub(super) gradient_stats: Option<(usize, GradientStatistics)>,
+    pub(super) active_trees: ActiveTrees,
+}
+
+/// The parts of a spilled [`ScoredShard`] that are not arrays.
+#[derive(Serialize, Deserialize)]
+struct ScoredHeader {
+    rows: usize,
+    features: usize,
+    is_sparse: bool,
+    trees: usize,
+    has_earlier: bool,
+    lost_round: Option<usize>,
+    sloped: Option<(usize, GradientStatistics)>,
+    bench: ActiveTreesHeader,
+}
+
+impl ScoredShard {
+    /// Creates the state before the first tree.
+    pub(super) fn new(binned: BinnedShard, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<Self, LearnError> {
+        let earlier = context.settings.warm_start.as_ref().map(|model| model_scores(model, context.schema, shard, binned.rows()));
+        let scores = match &earlier {
+            Some(scores) => scores.clone(),
+            None => initial_scores(context.init()?, shard, binned.rows()),
+        };
+        let (slopes, bench) = (Vec::new(), ActiveTrees::default());
+        Ok(Self {
+            binned,
+            trees: 0,
+            scores,
+            warm_start_scores: earlier,
+            dropped_scores: None,
+            gradients: slopes,
+            gradient_stats: None,
+            active_trees: bench,
+        })
+    }
+
+    /// Returns the heap size in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        let extra = self.warm_start_scores.as_ref().map_or(0, Vec::len)
+            + self.dropped_scores.as_ref().map_or(0, |(_, dropped)| dropped.len());
+        self.binned.bytes() + (self.scores.len() + extra + self.gradients.len()) * 8 + self.active_trees.bytes()
+    }
+
+    /// Returns the sections to spill: the bins, which never change, then the arrays that change once per tree, and last
+    /// the row partitions, which change with every split.
+    pub(super) fn save(&self) -> Vec<StateSection<'_>> {
+        let mut sections = vec![match self.binned.sparse() {
+            Some(sparse) => StateSection::constant(sparse.entries()),
+            None => StateSection::constant(self.binned.columns()),
+        }];
+        sections.extend(self.warm_start_scores.as_deref().map(StateSection::constant));
+        sections.extend([StateSection::array(&self.scores), StateSection::array(&self.gradients)]);
+        sections.extend(self.dropped_scores.as_ref().map(|(_, lost)| StateSection::array(lost)));
+        let header = ScoredHeader {
+            rows: self.binned.rows(),
+            features: self.binned.features(),
+            is_sparse: self.binned.sparse().is_some(),
+            trees: self.trees,
+            has_earlier: self.warm_start_scores.is_some(),
+            lost_round: self.dropped_scores.as_ref().map(|(round, _)| *round),
+            sloped: self.gradient_stats.clone(),
+            bench: self.active_trees.save(&mut sections),
+        };
+        sections.push(StateSection::header(&header));
+        sections
+    }
+
+    /// Restores the state from the sections of [`ScoredShard::save`].
+    pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
+        let ScoredHeader { rows, features, is_sparse, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
+        let binned = match is_sparse {
+            true => BinnedShard::from_sparse(rows, SparseBins::from_entries(rows, sections.array()?)),
+            false => BinnedShard::from_columns(rows, features, sections.array()?),
+        };
+        let earlier = has_earlier.then(|| sections.array()).transpose()?;
+        let (scores, slopes) = (sections.array()?, sections.array()?);
+        let lost = lost_round.map(|round| sections.array().map(|lost| (round, lost))).transpose()?;
+        Ok(Self {
+            binned,
+            trees,
+            scores,
+            warm_start_scores: earlier,
+            dropped_scores: lost,
+            gradients: slopes,
+            gradient_stats: sloped,
+            active_trees: ActiveTrees::load(bench, sections)?,
+        })
+    }
+
+    /// Returns a row's score, excluding the trees that DART drops in the current round.
+    pub(super) fn score_after_dropout(&self, output: usize, row: usize) -> f64 {
+        let at = output * self.binned.rows() + row;
+        self.scores[at] - self.dropped_scores.as_ref().map_or(0.0, |(_, dropped)| dropped[at])
+    }
+
+    /// Computes the gradients and losses of the first `trees` trees, unless they are up to date.
+    pub(super) fn advance_to_gradients(
+        &mut self,
+        context: TreeStepContext<'_>,
+        shard: &EncodedShard,
+        trees: usize,
+    ) -> Result<(), LearnError> {
+        if self.gradient_stats.as_ref().is_some_and(|(at, _)| *at == trees) {
+            return Ok(());
+        }
+        self.advance_scores(context, shard, trees)?;
+        self.update_gradients(context, shard)
+    }
+
+    /// Brings the row partitions of the growing trees up to date with their splits.
+    pub(super) fn advance_to_splits(
+        &mut self,
+        context: TreeStepContext<'_>,
+        shard: &EncodedShard,
+        parts: &[PartialTree],
+    ) -> Result<(), LearnError> {
+        let outputs = context.objective.outputs();
+        let Some(first) = parts.first() else { return Ok(()) };
+        // The trees of a forest are independent, so they all use the initial gradients.
+        let preceding_trees = if context.settings.forest { 0 } else { first.tree as usize / outputs * outputs };
+        self.advance_to_gradients(context, shard, preceding_trees)?;
+        let finished = context.finished_trees();
+        if !context.settings.forest {
+            // Add the finished trees of this round to the scores while their row partitions are still available.
+            while self.trees < finished && self.active_trees.get(self.trees).is_some() {
+                self.add_next(context, shard)?;
+            }
+        }
+        self.active_trees.drop_before(finished);
+        self.active_trees.advance(context, shard, (&context.init()?.bins, &self.binned), &self.gradients, parts);
+        Ok(())
+    }
+
+    /// Updates the scores to include exactly `trees` trees, restarting from the base scores if they already include
+    /// more.
+    fn advance_scores(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard, trees: usize) -> Result<(), LearnError> {
+        let (init, outputs) = (context.init()?, context.objective.outputs());
+        if self.trees > trees {
+            self.scores = match &self.warm_start_scores {
+                Some(scores) => scores.clone(),
+                None => initial_scores(init, shard, self.binned.rows()),
+            };
+            (self.trees, self.gradient_stats, self.dropped_scores) = (0, None, None);
+            self.active_trees.clear();
+        }
+        while self.trees < trees {
+            let tree = context.tree(self.trees)?;
+            if context.settings.forest {
+                self.active_trees.clear();
+                let (factor, output) = (1.0 / (trees / outputs) as f64, self.trees % outputs);
+                let rows = self.binned.rows();
+                ScoreUpdater::new(context, tree, factor)?.add(&self.binned, 0, &mut self.scores[output * rows..][..rows]);
+                self.trees += 1;
+            } else {
+                self.add_next(context, shard)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the next finished tree to the scores. At the first tree of a DART round, it also scales down the dropped
+    /// trees.
+    fn add_next(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
+        let outputs = context.objective.outputs();
+        let dropped = context.dropped(self.trees / outputs);
+        if let (Some(dropped), true) = (dropped, self.trees.is_multiple_of(outputs)) {
+            self.compute_dropped_scores(context)?;
+            let (new_weight, dropped_scores) =
+                (dropped.new_tree_weight(), self.dropped_scores.iter().flat_map(|(_, dropped_scores)| dropped_scores));
+            self.scores.iter_mut().zip(dropped_scores).for_each(|(score, dropped_scores)| *score -= dropped_scores * new_weight);
+        }
+        let weight = dropped.map_or(1.0, DroppedTrees::new_tree_weight);
+        self.add_tree(context, shard, weight)?;
+        self.trees += 1;
+        Ok(())
+    }
+
+    /// Computes the contribution of the trees that the next round drops, once per round.
+    fn compute_dropped_scores(&mut self, context: TreeStepContext<'_>) -> Result<(), LearnError> {
+        let outputs = context.objective.outputs();
+        let round = self.trees / outputs;
+        let Some(dropped) = context.dropped(round) else {
+            self.dropped_scores = None;
+            return Ok(());
+        };
+        if self.dropped_scores.as_ref().is_some_and(|(cached_round, _)| *cached_round == round) {
+            return Ok(());
+        }
+        let rows = self.binned.rows();
+        let mut dropped_scores = vec![0.0; self.scores.len()];
+        for &(round, weight) in &dropped.trees {
+            for (output, out) in dropped_scores.chunks_mut(rows.max(1)).enumerate() {
+                let tree = context.tree(round as usize * outputs + output)?;
+                ScoreUpdater::new(context, tree, weight)?.add(&self.binned, 0, out);
+            }
+        }
+        self.dropped_scores = Some((round, dropped_scores));
+        Ok(())
+    }
+
+    /// Adds the next finished tree to the scores. It uses the tree's row partition if that is available and SIMD
+    /// traversal would not be faster.
+    fn add_tree(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard, weight: f64) -> Result<(), LearnError> {
+        let (tree, rows) = (context.tree(self.trees)?, self.binned.rows());
+        let updater = ScoreUpdater::new(context, tree, weight)?;
+        let scores = &mut self.scores[self.trees % context.objective.outputs() * rows..][..rows];
+        let Some(active) = self.active_trees.take(self.trees) else {
+            updater.add(&self.binned, 0, scores);
+            return Ok(());
+        };
+        let has_all_rows = active.partition.rows() == shard.range(DataSplit::Train).len();
+        if active.splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
+            updater.add(&self.binned, 0, scores);
+        } else {
+            prefetch_slice(scores);
+            for (node, _) in updater.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
+                let value = tree.values[node] * weight;
+                active.partition.node(tree.growth_node_index(node)).iter().for_each(|&row| scores[usize::from(row)] += value);
+            }
+            // The partition does not cover validation rows or unsampled rows, so traverse the tree for those.
+            if has_all_rows {
+                updater.add(&self.binned, active.partition.rows(), scores);
+            } else {
+                let mut done = vec![false; rows];
+                active.partition.all().iter().for_each(|&row| done[usize::from(row)] = true);
+                updater.add_rows(&self.binned, (0..rows).filter(|&row| !done[row]), scores);
+            }
+        }
+        self.active_trees.recycle(active);
+        Ok(())
+    }
+
+    /// Computes the losses of the current scores, and the gradients of the scores without the next round's dropped
+    /// trees.
+    fn update_gradients(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
+        self.compute_dropped_scores(context)?;
+        let train = shard.range(DataSplit::Train);
+        let Some(target) = &shard.target else {
+            return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
+        };
+        let inputs = GradientInputs {
+            target: &target[train.clone()],
+            weight: shard.weight.as_ref().map(|w| &w[train.clone()]),
+            class_weight: context.init()?.class_weight.as_deref(),
+        };
+        self.gradients.resize(train.len() * context.objective.outputs(), [0.0; 2]);
+        let stride = self.binned.rows();
+        let ranking = context.objective.ranking();
+        let compute = |scores: &[f64], out: &mut [RowGradient]| match ranking {
+            None => Ok(compute_gradients(context.level, context.objective, scores, stride, inputs, out)),
+            Some(ranking) => {
+                Ok(compute_ranking_gradients(context.level, ranking, query_rows(shard, scores, train.clone())?, out))
+            }
+        };
+        let mut summary: GradientSummary = compute(&self.scores, &mut self.gradients)?;
+        if let Some((_, dropped)) = &self.dropped_scores {
+            let remaining: Vec<f64> = self.scores.iter().zip(dropped).map(|(score, dropped)| score - dropped).collect();
+            let after_dropout = compute(&remaining, &mut self.gradients)?;
+            summary = GradientSummary { loss: summary.loss, ..after_dropout };
+        }
+        let validation = match ranking {
+            None => self.validation_loss(context, shard, target),
+            Some(ranking) => {
+                let rows = query_rows(shard, &self.scores, shard.range(DataSplit::Validation))?;
+                compute_ranking_gradients(context.level, ranking, rows, &mut []).loss
+            }
+        };
+        let extent = GradientStatistics {
+            most: summary.max_abs,
+            overflow: summary.overflow,
+            spread: summary.spread.iter().map(|sums| sums.map(ExactSum::from_value)).collect(),
+            train: ExactSum::from_value(summary.loss),
+            validation: ExactSum::from_value(validation),
+        };
+        self.gradient_stats = Some((self.trees, extent));
+        Ok(())
+    }
+
+    /// Returns the weighted sum of losses over the validation rows that have a valid target and weight.
+    fn validation_loss(&self, context: TreeStepContext<'_>, shard: &EncodedShard, target: &[f64]) -> f64 {
+        let rows = shard.range(DataSplit::Validation);
+        let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        if !rows.is_empty() && rows.clone().all(|row| is_usable(target[row], weight(row))) {
+            let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
+            let inputs = GradientInputs { target: &target[rows.clone()], weight, class_weight: None };
+            return compute_gradients(
+                context.level,
+                context.objective,
+                &self.scores[rows.start..],
+                self.binned.rows(),
+                inputs,
+                &mut [],
+            )
+            .loss;
+        }
+        let usable: Vec<usize> = rows.filter(|&row| is_usable(target[row], weight(row))).collect();
+        if usable.is_empty() {
+            return 0.0;
+        }
+        let scores =
+            self.scores.chunks(self.binned.rows()).flat_map(|output_scores| usable.iter().map(|&row| output_scores[row]));
+        let scores: Vec<f64> = scores.collect();
+        let targets: Vec<f64> = usable.iter().map(|&row| target[row]).collect();
+        let weights: Vec<f64> = usable.iter().map(|&row| weight(row)).collect();
+        let inputs = GradientInputs { target: &targets, weight: Some(&weights), class_weight: None };
+        compute_gradients(context.level, context.objective, &scores, usable.len(), inputs, &mut []).loss
+    }
+}
+
+/// Adds the leaf values of a tree, multiplied by a factor, to the scores.
+struct ScoreUpdater<'a> {
+    level: SimdLevel,
+    bins: &'a BinMappers,
+    tree: &'a BinnedTree,
+    factor: f64,
+    node_splits: Vec<Option<u32>>,
+    simd_tree: Option<SimdTree>,
+}
+
+impl<'a> ScoreUpdater<'a> {
+    fn new(context: TreeStepContext<'a>, tree: &'a BinnedTree, factor: f64) -> Result<Self, LearnError> {
+        let bins = &context.init()?.bins;
+        Ok(Self {
+            level: context.level,
+            bins,
+            tree,
+            factor,
+            node_splits: tree.node_splits(),
+            simd_tree: if bins.sparse.is_some() { None } else { SimdTree::from_binned(tree, bins, factor) },
+        })
+    }
+
+    /// Updates the scores of all rows from `first` onward.
+    fn add(&self, binned: &BinnedShard, first: usize, scores: &mut [f64]) {
+        match self.simd_tree.as_ref().zip(binned.columns().get(first..)) {
+            Some((sieve, bins)) => sieve.add(self.level, bins, binned.rows(), &mut scores[first..]),
+            None => self.add_rows(binned, first..scores.len(), scores),
+        }
+    }
+
+    /// Updates the scores of the given rows without SIMD traversal.
+    fn add_rows(&self, binned: &BinnedShard, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
+        if let Some(sparse) = binned.sparse() {
+            let rows: Vec<u16> = rows.map(|row| row as u16).collect();
+            if rows.is_empty() {
+                return;
+            }
+            let mut partition = RowPartition::new(rows);
+            sparse.apply_splits(self.level, self.bins, &self.tree.splits, &mut partition);
+            for (leaf, _) in self.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
+                partition.node(leaf).iter().for_each(|&row| scores[usize::from(row)] += self.tree.values[leaf] * self.factor);
+            }
+            return;
+        }
+        for row in rows {
+            scores[row] +=
+                self.tree.values[find_leaf(&self.tree.splits, &self.node_splits, self.bins, binned, row)] * self.factor;
+        }
+    }
+}
+
+/// Returns the raw scores of a model in output-major order.
+fn model_scores(model: &TreeModel, schema: &EncodedSchema, shard: &EncodedShard, rows: usize) -> Vec<f64> {
+    let (outputs, scores) = (model.outputs(), model.scores(schema, shard, 0..rows, model.trees.len()));
+    (0..outputs).flat_map(|output| scores.iter().skip(output).step_by(outputs).copied()).collect()
+}
+
+/// Returns a range of a shard's rows as input for a ranking objective.
+fn query_rows<'a>(shard: &'a EncodedShard, scores: &'a [f64], rows: Range<usize>) -> Result<RankingRows<'a>, LearnError> {
+    let (Some(target), Some(query)) = (&shard.target, &shard.query) else {
+        return Err(LearnError::Data(NO_QUERY.into()));
+    };
+    let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
+    Ok(RankingRows { scores: &scores[rows.clone()], target: &target[rows.clone()], weight, query: &query[rows] })
+}
+
+/// Returns the base scores plus offsets, in output-major order.
+fn initial_scores(init: &BoostingInit, shard: &EncodedShard, rows: usize) -> Vec<f64> {
+    let mut out = Vec::with_capacity(rows * init.base.len());
+    for base in &init.base {
+        match &shard.offset {
+            Some(offset) => out.extend(offset[..rows].iter().map(|o| o + base)),
+            None => out.resize(out.len() + rows, *base),
+        }
+    }
+    out
+}

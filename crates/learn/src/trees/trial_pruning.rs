@@ -1,0 +1,48 @@
+//! Trial pruning by learning-curve extrapolation, for the parameter `prune_above`.
+//!
+//! Boosting stops when the validation loss is not expected to reach the threshold. The extrapolation is optimistic, so
+//! unlike median pruning it does not penalize trials with a low learning rate.
+
+use crate::math::ln;
+
+/// Name of the parameter.
+pub const NAME: &str = "prune_above";
+/// The parameter's older name, which job files and stored jobs may still use. [`NAME`] takes precedence over it.
+pub const OLDER_NAME: &str = "give_up_above";
+/// No trial is pruned before this many rounds, or within the first fifth of its rounds.
+const WARMUP_ROUNDS: usize = 20;
+
+/// Returns whether the losses after 0, 1, 2, ... rounds are expected to stay above `threshold` until `max_rounds`.
+///
+/// The improvement over the last fifth of the rounds is extrapolated linearly in the round number, or in its logarithm
+/// once the improvement has started to slow down.
+pub(super) fn should_prune(losses: &[f64], max_rounds: usize, threshold: f64) -> bool {
+    let now = losses.len().saturating_sub(1);
+    if now < WARMUP_ROUNDS.max(max_rounds / 5) || now >= max_rounds || losses.iter().any(|loss| *loss <= threshold) {
+        return false;
+    }
+    let before = now * 4 / 5;
+    let log_rate = |from: usize, to: usize| (losses[from] - losses[to]) / ln(to as f64 / from as f64);
+    let gain = if log_rate(before, now) <= log_rate(before * 4 / 5, before) {
+        log_rate(before, now) * ln(max_rounds as f64 / now as f64)
+    } else {
+        (losses[before] - losses[now]) / (now - before) as f64 * (max_rounds - now) as f64
+    };
+    losses[now] - gain > threshold
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::math::exp;
+
+    #[test]
+    fn trials_that_would_reach_the_threshold_are_not_pruned() {
+        for rate in [0.001, 0.01, 0.03, 0.1] {
+            let losses: Vec<f64> = (0..=100).map(|round| 0.5 + 0.2 * exp(-rate * f64::from(round))).collect();
+            let pruned_at = |threshold: f64| (0..=100).find(|now| should_prune(&losses[..=*now], 100, threshold));
+            assert_eq!(pruned_at(losses[100] + 1e-9), None, "{rate}");
+            assert!(pruned_at(0.49).is_some_and(|round| round < 60), "{rate}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Ad-hoc query execution: plans a query, runs it on the workers, and streams the result from them on demand.
+//!
+//! Shuffle data is not replicated, so a query restarts if a worker that holds some of it is lost before the query
+//! finishes.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use ballista_core::client_pool::BallistaClientPool;
+use ballista_core::serde::scheduler::{PartitionLocation, ShuffleLayout};
+use ballista_core::utils::GrpcClientConfig;
+use ballista_scheduler::scheduler_server::event::SubmitPlan;
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
+use datafusion::prelude::SessionContext;
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::{broadcast, watch};
+
+use super::config;
+use super::scheduler::RunningQuery;
+use super::task_memory::MemoryMode;
+use super::{DistributedQueryRunner, parse_task_error};
+use crate::shuffle::fetch_proxy::FetchProxyPool;
+use crate::shuffle::partition_count;
+use crate::tuning::QueryTuning;
+use sheaf_dataflow::query::JOB_PATH;
+use sheaf_dataflow::query::planned_query::AdhocQueryPlan;
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries};
+use sheaf_storage::error::DataError;
+
+/// Maximum number of attempts for one query.
+const MAX_ATTEMPTS: usize = 10;
+/// Maximum size in bytes of a result that is fetched eagerly instead of streamed.
+const SMALL_RESULT_BYTES: u64 = 4 << 20;
+/// Number of partitions of a small result that are fetched concurrently.
+///
+/// For a large result, only one more partition is open behind the one being read, because each takes half of the
+/// connection's flow-control window.
+const CONCURRENT_FETCHES: usize = 4;
+
+#[async_trait]
+impl RunQueries for DistributedQueryRunner {
+    async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
+        let mut mode = MemoryMode::HashJoins;
+        for _ in 0..MAX_ATTEMPTS {
+            match self.run_attempt(&request, mode, &progress).await {
+                Ok(Some(rows)) => return Ok(rows),
+                Ok(None) => {}
+                Err(error) => mode = self.retry_mode(mode, error).await?,
+            }
+        }
+        Err(DataError::internal("query", format!("workers were lost during each of {MAX_ATTEMPTS} attempts")))
+    }
+
+    async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
+        let (context, planned, _) = self.plan_adhoc(&request, MemoryMode::HashJoins, &mut |_| {}).await?;
+        planned.explain(&context.state()).await
+    }
+}
+
+impl DistributedQueryRunner {
+    /// Plans the query, increasing the number of shuffle partitions until it suits the estimated data size.
+    async fn plan_adhoc(
+        &self,
+        request: &QueryRequest,
+        mode: MemoryMode,
+        report: &mut (impl FnMut(QueryProgress) + Send),
+    ) -> Result<(SessionContext, AdhocQueryPlan, Arc<dyn ExecutionPlan>), DataError> {
+        let members = self.wait_for_workers(report).await;
+        let mut tuning = QueryTuning::new(&members, mode, request.partitions, None);
+        loop {
+            let state = config::session_state(&self.stores, config::query_config(&tuning), request.now_ns);
+            let context = SessionContext::new_with_state(state);
+            let planned = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
+            let physical = planned.physical(&context.state()).await?;
+            let wanted =
+                partition_count::partitions(&physical, &tuning, &members).map_err(|e| sheaf_dataflow::query::failure(&e))?;
+            if request.partitions.is_some() || wanted <= tuning.partitions {
+                return Ok((context, planned, physical));
+            }
+            tuning.partitions = wanted;
+        }
+    }
+
+    /// Runs the query once. Returns `None` if shuffle data was lost with a worker.
+    async fn run_attempt(
+        &self,
+        request: &QueryRequest,
+        mode: MemoryMode,
+        progress: &watch::Sender<QueryProgress>,
+    ) -> Result<Option<QueryRows>, DataError> {
+        let mut report = |now: QueryProgress| _ = progress.send_replace(now);
+        let mut losses = self.scheduler.subscribe_losses();
+        let (context, planned, physical) = self.plan_adhoc(request, mode, &mut report).await?;
+        let (schema, warnings) = (Arc::new(planned.logical.schema().as_arrow().clone()), planned.warnings(request));
+        let mut query = self.scheduler.submit_adhoc(context, &SubmitPlan::Physical(physical), &self.tracker).await?;
+        let Some(locations) = wait_unless_data_is_lost(&mut query, &mut losses, &mut report).await? else { return Ok(None) };
+        let batches = self.read_result(locations).await?;
+        let result_schema = Arc::clone(&schema);
+        let rows: RowStream = Box::pin(batches.map(move |batch| {
+            // Keep the query, and thus its data on the workers, alive while the result is being read.
+            let _held = &query;
+            RecordBatch::try_new(Arc::clone(&result_schema), batch?.columns().to_vec())
+                .map_err(|e| DataError::internal("query result", e))
+        }));
+        Ok(Some(QueryRows { schema, rows, warnings }))
+    }
+
+    /// Returns the rows of a result in order.
+    ///
+    /// A small result is fetched eagerly. A large one is streamed at the client's pace. It gets its own connections,
+    /// because unread data fills a connection's flow-control window when the client pauses.
+    async fn read_result(&self, locations: Vec<PartitionLocation>) -> Result<RowStream, DataError> {
+        let bytes = locations.iter().map(|l| l.partition_stats.num_bytes().unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
+        let small = bytes <= SMALL_RESULT_BYTES;
+        let proxies = if small { self.fetch_proxies.clone() } else { self.fetch_proxies.with_separate_connections() };
+        let parts = futures::stream::iter(sort_locations(locations)).map(move |location| {
+            let proxies = proxies.clone();
+            async move { fetch_result_partition(proxies, location).await }
+        });
+        let rows: RowStream = Box::pin(parts.buffered(if small { CONCURRENT_FETCHES } else { 1 }).try_flatten());
+        match small {
+            true => Ok(Box::pin(futures::stream::iter(rows.try_collect::<Vec<_>>().await?).map(Ok))),
+            false => Ok(rows),
+        }
+    }
+}
+
+/// Waits for a query to end. Returns `None` if a worker that holds its shuffle data is lost first.
+///
+/// Tasks that were still running on a lost worker are retried without restarting the query.
+async fn wait_unless_data_is_lost(
+    query: &mut RunningQuery,
+    losses: &mut broadcast::Receiver<String>,
+    report: &mut (impl FnMut(QueryProgress) + Send),
+) -> Result<Option<Vec<PartitionLocation>>, DataError> {
+    loop {
+        let lost = tokio::select! {
+            done = query.wait(&mut *report) => return done.map(Some),
+            lost = losses.recv() => lost,
+        };
+        match lost {
+            Ok(worker) if !query.has_data_on(&worker).await => {}
+            // An error means that notifications were missed, so assume that data was lost.
+            Ok(_) | Err(_) => return Ok(None),
+        }
+    }
+}
+
+/// Sorts result locations by partition, then by the task that wrote them.
+fn sort_locations(mut locations: Vec<PartitionLocation>) -> Vec<PartitionLocation> {
+    locations.sort_by_key(|location| (location.partition_id.partition_id, location.map_partition_id));
+    locations
+}
+
+async fn fetch_result_partition(proxies: FetchProxyPool, location: PartitionLocation) -> Result<RowStream, DataError> {
+    let lost = |e: String| {
+        DataError::input("query", format!("part of the query result was lost with its worker; run the query again ({e})"))
+    };
+    let executor = &location.executor_meta;
+    let client = proxies.acquire(&executor.host, executor.port, &GrpcClientConfig::default(), None).await;
+    let mut client = client.map_err(|e| lost(e.to_string()))?;
+    let layout = if location.is_sort_shuffle { ShuffleLayout::Sort } else { ShuffleLayout::Passthrough };
+    let rows: Result<SendableRecordBatchStream, _> =
+        client.fetch_partition(&executor.id, &location.partition_id, location.file_id, layout, false).await;
+    Ok(Box::pin(rows.map_err(|e| lost(e.to_string()))?.map(move |batch| {
+        // Keep the connection open until all rows have been read.
+        let _held = &proxies;
+        batch.map_err(|e| parse_task_error(&e.to_string()))
+    })))
+}

@@ -1,0 +1,194 @@
+//! Groups the rows of a task by bucket, within the task's memory.
+//!
+//! Whenever the rows no longer fit, they are appended to a spill file, as one segment per bucket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::{concat_batches, interleave_record_batch};
+use arrow::datatypes::{Schema, SchemaRef, UInt32Type};
+use datafusion::common::Result;
+use datafusion::common::utils::memory::get_record_batch_memory_size;
+use datafusion::execution::disk_manager::DiskManager;
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::execution::spill_file::SpillFile;
+
+use super::external_sort::{MAX_SORT_BYTES, sort_bytes, spill_batch_rows};
+use super::spill_file::{SegmentWriter, SpillSegment};
+
+/// The position of a row in memory: the index of its batch, and its row number.
+type RowPosition = (usize, usize);
+
+/// The rows of one bucket, in no particular order.
+pub(super) enum BucketRows {
+    /// The rows can be sorted in memory.
+    InMemory(RecordBatch),
+    /// The rows need an external sort, for which all memory of the task is free.
+    Spilled(Vec<SpillSegment>),
+}
+
+/// Buffers the rows of a task by bucket, spilling to disk when memory runs out.
+pub(super) struct BucketBuffer {
+    /// The columns, without the bucket.
+    schema: SchemaRef,
+    memory: MemoryReservation,
+    /// The size of the task's memory pool in bytes.
+    budget: usize,
+    disk: Arc<DiskManager>,
+    batches: Vec<RecordBatch>,
+    /// The size of `batches` in bytes.
+    bytes: usize,
+    /// The number of rows in `batches`.
+    rows: usize,
+    /// The rows in memory by bucket. It is filled when all rows have arrived.
+    positions: BTreeMap<u32, Vec<RowPosition>>,
+    file: Option<Arc<dyn SpillFile>>,
+    spilled: BTreeMap<u32, Vec<SpillSegment>>,
+}
+
+impl BucketBuffer {
+    /// Creates an empty buffer for batches whose last column is the bucket.
+    pub(super) fn new(schema: &Schema, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
+        let schema = Arc::new(Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec()));
+        let (places, spilled) = (BTreeMap::new(), BTreeMap::new());
+        Self { schema, memory, budget, disk, batches: Vec::new(), bytes: 0, rows: 0, positions: places, file: None, spilled }
+    }
+
+    /// Returns the columns of the rows, without the bucket.
+    pub(super) fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    /// Adds rows, and spills all rows if they no longer fit.
+    pub(super) fn add(&mut self, batch: RecordBatch) -> Result<()> {
+        if batch.num_rows() == 0 {
+            return Ok(());
+        }
+        // The columns of a shuffled batch share one buffer, which counts once.
+        self.bytes += get_record_batch_memory_size(&batch);
+        self.rows += batch.num_rows();
+        self.batches.push(batch);
+        if self.memory.try_resize(self.buffered_bytes()).is_err() {
+            self.spill()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the buckets that have rows. All rows must have been added.
+    pub(super) fn buckets(&mut self) -> BTreeSet<u32> {
+        self.positions = self.positions_by_bucket();
+        self.positions.keys().chain(self.spilled.keys()).copied().collect()
+    }
+
+    /// Returns the rows of a bucket. The memory for sorting them stays reserved until the next call.
+    pub(super) fn take(&mut self, bucket: u32) -> Result<BucketRows> {
+        if !self.reserve_sort(bucket) {
+            self.spill()?;
+            if !self.reserve_sort(bucket) {
+                return Ok(BucketRows::Spilled(self.spilled.remove(&bucket).unwrap_or_default()));
+            }
+        }
+        let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
+        let mut parts = match self.positions.get(&bucket) {
+            None => Vec::new(),
+            Some(_) if self.positions.len() == 1 => {
+                self.batches.iter().map(|rows| rows.project(&columns)).collect::<Result<_, _>>()?
+            }
+            Some(positions) => {
+                vec![interleave_record_batch(&self.batches.iter().collect::<Vec<_>>(), positions)?.project(&columns)?]
+            }
+        };
+        for segment in self.spilled.get(&bucket).into_iter().flatten() {
+            for batch in segment.read()? {
+                parts.push(batch?);
+            }
+        }
+        Ok(BucketRows::InMemory(concat_batches(&self.schema, &parts)?))
+    }
+
+    /// Reserves the memory for sorting a bucket in addition to the buffered rows. Returns whether it is available.
+    fn reserve_sort(&mut self, bucket: u32) -> bool {
+        let mut rows = self.positions.get(&bucket).map_or(0, Vec::len);
+        let mut bytes = (self.bytes as u128 * rows as u128 / self.rows.max(1) as u128) as usize;
+        for segment in self.spilled.get(&bucket).into_iter().flatten() {
+            bytes += segment.bytes;
+            rows += segment.rows;
+        }
+        let needed = sort_bytes(bytes, rows);
+        needed <= MAX_SORT_BYTES && self.memory.try_resize(self.buffered_bytes() + needed).is_ok()
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.bytes + self.rows * size_of::<RowPosition>()
+    }
+
+    /// Returns the positions of the rows in memory, grouped by bucket.
+    fn positions_by_bucket(&self) -> BTreeMap<u32, Vec<RowPosition>> {
+        let mut positions: BTreeMap<u32, Vec<RowPosition>> = BTreeMap::new();
+        for (b, batch) in self.batches.iter().enumerate() {
+            let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
+            let mut first = 0;
+            for same_bucket in buckets.values().chunk_by(|a, b| a == b) {
+                positions.entry(same_bucket[0]).or_default().extend((first..first + same_bucket.len()).map(|row| (b, row)));
+                first += same_bucket.len();
+            }
+        }
+        positions
+    }
+
+    /// Moves all rows in memory to the spill file.
+    fn spill(&mut self) -> Result<()> {
+        if self.batches.is_empty() {
+            return Ok(());
+        }
+        let file = self.file.take().map_or_else(|| self.disk.create_tmp_file("rows of buckets"), Ok)?;
+        let positions = if self.positions.is_empty() { self.positions_by_bucket() } else { std::mem::take(&mut self.positions) };
+        let batches: Vec<&RecordBatch> = self.batches.iter().collect();
+        let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
+        let batch_rows = spill_batch_rows(self.budget, self.bytes, self.rows);
+        for (bucket, positions) in positions {
+            let mut writer = SegmentWriter::new(&file, &self.schema)?;
+            // Gathering visits every batch, so it is done for several output batches at a time.
+            for positions in positions.chunks(16 * batch_rows) {
+                writer.write(&interleave_record_batch(&batches, positions)?.project(&columns)?, batch_rows)?;
+            }
+            self.spilled.entry(bucket).or_default().push(writer.finish()?);
+        }
+        self.file = Some(file);
+        self.batches.clear();
+        (self.bytes, self.rows) = (0, 0);
+        self.memory.free();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use arrow::array::{ArrayRef, UInt32Array};
+    use arrow::ipc::reader::StreamReader;
+    use arrow::ipc::writer::StreamWriter;
+    use datafusion::execution::memory_pool::{GreedyMemoryPool, MemoryConsumer, MemoryPool};
+
+    use super::*;
+
+    /// Regression test: each column was charged for the whole shared buffer, so wide rows failed with a spurious
+    /// out-of-memory error.
+    #[test]
+    fn columns_that_share_a_buffer_are_counted_once() {
+        let column = |at: u32| (format!("c{at}"), Arc::new(UInt32Array::from(vec![at; 1000])) as ArrayRef);
+        let rows = RecordBatch::try_from_iter((0..100).map(column)).unwrap();
+        let mut writer = StreamWriter::try_new(Vec::new(), &rows.schema()).unwrap();
+        writer.write(&rows).unwrap();
+        let bytes = writer.into_inner().unwrap();
+        let decoded = StreamReader::try_new(bytes.as_slice(), None).unwrap().next().unwrap().unwrap();
+        let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(5 * bytes.len()));
+        let disk = Arc::new(DiskManager::builder().build().unwrap());
+        let mut buffer = BucketBuffer::new(&rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
+        buffer.add(decoded).unwrap();
+        assert_eq!(buffer.buckets(), BTreeSet::from([99]));
+        let BucketRows::InMemory(taken) = buffer.take(99).unwrap() else { panic!("the rows were spilled") };
+        assert_eq!(taken.columns(), &rows.columns()[..99]);
+    }
+}

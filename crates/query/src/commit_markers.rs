@@ -1,0 +1,108 @@
+//! Commit markers for the shard writer: one small JSON object per written bucket, stored next to the data files.
+//!
+//! The markers are the source of truth for what is committed. A data file that no marker references is garbage.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+/// Number of markers that are read concurrently.
+const CONCURRENT_READS: usize = 16;
+
+/// The commit marker of one bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CommitMarker {
+    /// Number of the bucket.
+    pub(super) bucket: u32,
+    /// A hash of its rows, in hexadecimal.
+    pub(super) digest: String,
+    /// Its files in the order of their rows.
+    pub(super) files: Vec<BucketFile>,
+}
+
+/// One Parquet file of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BucketFile {
+    /// The file name, which contains a hash of the content.
+    pub(super) name: String,
+    /// The size in bytes.
+    pub(super) bytes: u64,
+    /// The number of rows in each row group.
+    pub(super) groups: Vec<u64>,
+}
+
+impl CommitMarker {
+    /// Returns the number of rows in the bucket.
+    pub(super) fn rows(&self) -> u64 {
+        self.groups().sum()
+    }
+
+    fn groups(&self) -> impl Iterator<Item = u64> {
+        self.files.iter().flat_map(|file| file.groups.iter().copied())
+    }
+}
+
+/// Reads and writes the commit markers in a job's output area.
+#[derive(Debug, Clone)]
+pub(super) struct CommitMarkerStore {
+    stores: StoreRegistry,
+    directory: String,
+}
+
+impl CommitMarkerStore {
+    /// Creates a marker store for the output area at the location `area`.
+    pub(super) fn new(stores: &StoreRegistry, area: &str) -> Self {
+        // Earlier releases wrote markers of a different format to `buckets`. A job that resumes after an upgrade
+        // ignores them.
+        Self { stores: stores.clone(), directory: format!("{}/commits", area.trim_end_matches('/')) }
+    }
+
+    /// Commits a bucket. If it is already committed, the contents must match, because the rows depend only on the job.
+    pub(super) async fn commit(&self, marker: &CommitMarker) -> Result<(), DataError> {
+        let location = format!("{}/{:05}.json", self.directory, marker.bucket);
+        let bytes = serde_json::to_vec(marker).map_err(|e| DataError::internal(&location, e))?;
+        if self.stores.put_if_absent(&location, bytes.into()).await? {
+            return Ok(());
+        }
+        let found = self.read(&location).await?;
+        // Attempts with different memory may divide the same row groups into different files.
+        match found.digest == marker.digest && found.groups().eq(marker.groups()) {
+            true => Ok(()),
+            false => {
+                let message = format!("two attempts wrote different rows, with digests {} and {}", found.digest, marker.digest);
+                Err(DataError::internal(location, message))
+            }
+        }
+    }
+
+    /// Returns the numbers of the committed buckets.
+    pub(super) async fn committed_buckets(&self) -> Result<BTreeSet<u32>, DataError> {
+        let number = |location: &String| location.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
+        Ok(self.stores.list(&self.directory).await?.iter().filter_map(number).collect())
+    }
+
+    /// Returns all markers, sorted by bucket.
+    pub(super) async fn read_all(&self) -> Result<Vec<CommitMarker>, DataError> {
+        let found = self.stores.list(&self.directory).await?;
+        let read = found.into_iter().map(|location| async move { self.read(&location).await });
+        let mut markers: Vec<CommitMarker> = futures::stream::iter(read).buffered(CONCURRENT_READS).try_collect().await?;
+        markers.sort_by_key(|marker| marker.bucket);
+        Ok(markers)
+    }
+
+    /// Deletes all markers, so that no bucket is committed.
+    pub(super) async fn clear(&self) -> Result<(), DataError> {
+        self.stores.delete_folder(&self.directory).await.map(drop)
+    }
+
+    async fn read(&self, location: &str) -> Result<CommitMarker, DataError> {
+        let bytes = self.stores.get(location).await?;
+        serde_json::from_slice(&bytes).map_err(|e| DataError::internal(location, e))
+    }
+}

@@ -1,0 +1,169 @@
+//! Query progress tracking: the stages of a query, their tasks, and the skew of rows and time across tasks.
+//!
+//! This information is only displayed and does not affect execution.
+
+mod describe;
+pub(crate) mod graph;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) use graph::collect_stage_progress;
+
+/// A shared handle to the progress of one query, across all of its attempts. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct QueryProgressTracker(Arc<Mutex<QueryProgressSnapshot>>);
+
+/// The progress of a query at one point in time.
+#[derive(Debug, Clone, Default)]
+pub struct QueryProgressSnapshot {
+    /// Whether the query is waiting for a worker before it can be planned.
+    pub waits_for_worker: bool,
+    /// The stages of the latest attempt. Each comes after the stages that it reads from.
+    pub stages: Vec<QueryStageProgress>,
+}
+
+/// The progress and statistics of one query stage.
+#[derive(Debug, Clone, Default)]
+pub struct QueryStageProgress {
+    /// The stage number, starting at 1.
+    pub stage: u32,
+    /// A short description of the stage's operations.
+    pub description: String,
+    /// The state of the stage.
+    pub state: StageState,
+    /// Number of tasks, or 0 while the stage is waiting.
+    pub tasks: u32,
+    /// Number of finished tasks.
+    pub tasks_done: u32,
+    /// The executor ID of each running task.
+    pub running: Vec<String>,
+    /// Total number of rows that the finished tasks produced.
+    pub rows: u64,
+    /// Total run time of the finished tasks, in milliseconds.
+    pub busy_ms: u64,
+    /// The distribution of rows over the finished tasks.
+    pub task_rows: Option<TaskMetricSummary>,
+    /// The distribution of task run times. A running task is included once it has outlasted all finished ones.
+    pub task_ms: Option<TaskMetricSummary>,
+}
+
+/// The state of a query stage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum StageState {
+    /// Its input stages have not finished.
+    #[default]
+    Waiting,
+    /// Its tasks are running or ready to run.
+    Running,
+    /// All its tasks are done.
+    Done,
+    /// The query ended before the stage finished.
+    Stopped,
+}
+
+/// The minimum, median and maximum of a metric over the tasks of a stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TaskMetricSummary {
+    /// The minimum.
+    pub min: u64,
+    /// The median. For an even count it is the lower middle value, so that skew between two tasks is visible.
+    pub median: u64,
+    /// The maximum.
+    pub max: u64,
+}
+
+impl QueryProgressTracker {
+    /// Returns the latest snapshot, which is refreshed every 200 ms while the query runs.
+    pub fn snapshot(&self) -> QueryProgressSnapshot {
+        self.lock().clone()
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, QueryProgressSnapshot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl QueryProgressSnapshot {
+    /// Returns the number of unfinished tasks in running stages.
+    pub fn open_tasks(&self) -> u64 {
+        let running = self.stages.iter().filter(|stage| stage.state == StageState::Running);
+        running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
+    }
+
+    /// Records the rows that a single-task query wrote as shards. Ballista counts only shuffled rows.
+    pub(crate) fn record_single_task_rows(&mut self, rows: u64) {
+        if let [stage] = &mut self.stages[..] {
+            (stage.rows, stage.task_rows) = (rows, TaskMetricSummary::from_values(vec![rows]));
+        }
+    }
+
+    /// Marks all unfinished stages as stopped.
+    pub(crate) fn stop(&mut self) {
+        for stage in self.stages.iter_mut().filter(|stage| stage.state != StageState::Done) {
+            stage.state = StageState::Stopped;
+            stage.running.clear();
+        }
+    }
+}
+
+impl StageState {
+    /// Returns the name of the state, as used in text and JSON output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Done => "done",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+impl TaskMetricSummary {
+    fn from_values(mut values: Vec<u64>) -> Option<Self> {
+        values.sort_unstable();
+        Some(Self { min: *values.first()?, median: values[(values.len() - 1) / 2], max: *values.last()? })
+    }
+}
+
+impl fmt::Display for TaskMetricSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.min, self.median, self.max)
+    }
+}
+
+/// Formats the stage as one log line.
+impl fmt::Display for QueryStageProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { stage, description: does, tasks, tasks_done, rows, .. } = self;
+        write!(f, "query stage {stage} {} ({does}): {tasks_done} of {tasks} tasks, {rows} rows", self.state.name())?;
+        match (self.task_rows, self.task_ms) {
+            (Some(rows), Some(ms)) => write!(f, "; per task (min/median/max): {rows} rows, {ms} ms"),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_shows_one_skewed_task() {
+        let of = |values: &[u64]| TaskMetricSummary::from_values(values.to_vec()).map(|spread| spread.to_string());
+        assert_eq!(of(&[]), None);
+        assert_eq!(of(&[900, 1]).as_deref(), Some("1/1/900"));
+        assert_eq!(of(&[5, 900, 1]).as_deref(), Some("1/5/900"));
+    }
+
+    #[test]
+    fn a_stopped_query_has_no_open_tasks() {
+        let stage = |state, tasks_done| QueryStageProgress { state, tasks: 6, tasks_done, ..QueryStageProgress::default() };
+        let stages = vec![stage(StageState::Done, 6), stage(StageState::Running, 2), stage(StageState::Waiting, 0)];
+        let mut snapshot = QueryProgressSnapshot { stages, ..QueryProgressSnapshot::default() };
+        assert_eq!(snapshot.open_tasks(), 4);
+        snapshot.stop();
+        assert_eq!(snapshot.open_tasks(), 0);
+        assert_eq!(snapshot.stages.iter().map(|stage| stage.state.name()).collect::<Vec<_>>(), ["done", "stopped", "stopped"]);
+    }
+}

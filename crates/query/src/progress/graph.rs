@@ -1,0 +1,82 @@
+//! Converts Ballista's execution graph into per-stage progress.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ballista_core::serde::protobuf::task_status::Status;
+use ballista_core::serde::protobuf::{PartitionStats, task_status};
+use ballista_scheduler::state::execution_graph::ExecutionGraphBox;
+use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
+
+use super::{QueryStageProgress, StageState, TaskMetricSummary, describe};
+
+/// Returns the progress of a query's stages, sorted by stage number.
+pub(crate) fn collect_stage_progress(graph: &ExecutionGraphBox) -> Vec<QueryStageProgress> {
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let mut stages: Vec<_> = graph.stages().iter().map(|(number, stage)| stage_progress(*number, stage, now_ms)).collect();
+    stages.sort_by_key(|stage| stage.stage);
+    stages
+}
+
+fn stage_progress(number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryStageProgress {
+    let (state, tasks) = match stage {
+        ExecutionStage::UnResolved(_) => (StageState::Waiting, 0),
+        ExecutionStage::Resolved(stage) => (StageState::Running, stage.partitions),
+        ExecutionStage::Running(stage) => (StageState::Running, stage.partitions),
+        ExecutionStage::Successful(stage) => (StageState::Done, stage.partitions),
+        ExecutionStage::Failed(stage) => (StageState::Stopped, stage.partitions),
+    };
+    let steps = describe::describe_plan(stage.plan());
+    // The shard writer outputs one row per bucket, so report its input rows instead.
+    let writes = steps.iter().any(|step| step == describe::WRITE_LABEL);
+    let (mut rows, mut times, mut running, mut ages) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for task in stage.task_infos().unwrap_or_default() {
+        match &task.task_status {
+            Status::Successful(_) => {
+                rows.push(if writes { task_input_rows(stage, task) } else { task_rows(&task.task_status) });
+                times.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
+            }
+            Status::Running(on) => {
+                running.push(on.executor_id.clone());
+                ages.push(now_ms.saturating_sub(task.scheduled_time) as u64);
+            }
+            Status::Failed(_) => {}
+        }
+    }
+    let (busy_ms, longest) = (times.iter().sum(), times.iter().copied().max());
+    times.extend(ages.into_iter().filter(|age| Some(*age) > longest));
+    QueryStageProgress {
+        stage: number as u32,
+        description: steps.join("; "),
+        state,
+        tasks: tasks as u32,
+        // One task may cover all partitions of its stage.
+        tasks_done: if state == StageState::Done { tasks } else { rows.len() } as u32,
+        running,
+        rows: rows.iter().sum(),
+        busy_ms,
+        task_rows: TaskMetricSummary::from_values(rows),
+        task_ms: TaskMetricSummary::from_values(times),
+    }
+}
+
+/// Returns the number of rows that earlier stages shuffled to a task.
+fn task_input_rows(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
+    let inputs = match stage {
+        ExecutionStage::Running(stage) => &stage.inputs,
+        ExecutionStage::Successful(stage) => &stage.inputs,
+        ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => return 0,
+    };
+    let partition_ids = &task.global_input_partition_ids;
+    let locations = inputs.values().flat_map(|input| partition_ids.iter().filter_map(|at| input.partition_locations.get(at)));
+    // Only the protobuf form of the statistics exposes the row count.
+    let stats = locations.flatten().map(|location| location.partition_stats.into());
+    stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()
+}
+
+/// Returns the number of rows that a task wrote, or 0 if it has not succeeded.
+pub(crate) fn task_rows(status: &task_status::Status) -> u64 {
+    match status {
+        task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),
+        task_status::Status::Running(_) | task_status::Status::Failed(_) => 0,
+    }
+}

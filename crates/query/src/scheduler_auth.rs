@@ -1,0 +1,218 @@
+//! Access control for Ballista's scheduler gRPC service.
+//!
+//! Only current cluster members may poll for tasks, and all other methods of Ballista's protocol are disabled. Workers
+//! that are draining, or excluded after a worker-local failure, can report task results but get no new tasks.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ballista_core::serde::protobuf::failed_task::FailedReason;
+use ballista_core::serde::protobuf::scheduler_grpc_server::SchedulerGrpc;
+use ballista_core::serde::protobuf::task_status::Status;
+use ballista_core::serde::protobuf::{
+    CancelJobParams, CancelJobResult, CleanJobDataParams, CleanJobDataResult, CreateUpdateSessionParams,
+    CreateUpdateSessionResult, ExecuteQueryParams, ExecuteQueryResult, ExecutionError, ExecutorStoppedParams,
+    ExecutorStoppedResult, GetJobMetricsParams, GetJobMetricsResult, GetJobStatusParams, GetJobStatusResult, HeartBeatParams,
+    HeartBeatResult, PollWorkParams, PollWorkResult, RegisterExecutorParams, RegisterExecutorResult, RemoveSessionParams,
+    RemoveSessionResult, TaskStatus, UpdateTaskStatusParams, UpdateTaskStatusResult,
+};
+use ballista_scheduler::scheduler_server::SchedulerServer;
+use datafusion_proto::protobuf::{LogicalPlanNode, PhysicalPlanNode};
+use futures::Stream;
+use tokio::sync::RwLock;
+use tonic::{Request, Response};
+
+use super::{WORKER_LOCAL_ERROR_PREFIX, parse_task_error};
+
+/// Ballista's scheduler with the standard protobuf plan types.
+pub(crate) type BallistaSchedulerServer = SchedulerServer<LogicalPlanNode, PhysicalPlanNode>;
+
+/// Time for which a worker gets no tasks after a worker-local failure.
+const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
+
+/// The resources of a worker, as used for planning queries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QueryWorker {
+    /// The number of its threads.
+    pub threads: u32,
+    /// The worker's total memory budget in bytes.
+    pub memory: u64,
+}
+
+impl QueryWorker {
+    /// Returns the executor ID for one session of a worker. `instance` is the random ID of the worker's process.
+    pub fn executor_id(instance: u64, worker: u64, session: u64) -> String {
+        format!("{instance:016x}-{worker}-{session}")
+    }
+
+    /// Parses the worker ID from an executor ID.
+    pub fn parse_worker_id(name: &str) -> Option<u64> {
+        name.split('-').nth(1)?.parse().ok()
+    }
+}
+
+/// A registered worker. It gets no new tasks while it is draining.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RegisteredWorker {
+    pub(super) member: QueryWorker,
+    pub(super) draining: bool,
+}
+
+/// The registered workers by executor ID.
+pub(super) type QueryWorkerRegistry = Arc<RwLock<BTreeMap<String, RegisteredWorker>>>;
+
+/// Wraps Ballista's scheduler service with membership checks.
+pub(super) struct GuardedScheduler {
+    pub(super) server: BallistaSchedulerServer,
+    pub(super) members: QueryWorkerRegistry,
+    pub(super) excluded: Arc<ExcludedExecutors>,
+}
+
+/// The workers that are excluded after a worker-local failure, by executor ID, with the time and the error.
+#[derive(Default)]
+pub(super) struct ExcludedExecutors(Mutex<BTreeMap<String, (Instant, String)>>);
+
+impl ExcludedExecutors {
+    /// Returns the error that caused each current exclusion, by worker ID.
+    pub(super) fn reasons(&self) -> BTreeMap<u64, String> {
+        let excluded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = excluded.iter().filter(|(_, (since, _))| since.elapsed() < EXCLUSION_PERIOD);
+        current.filter_map(|(name, (_, reason))| Some((QueryWorker::parse_worker_id(name)?, reason.clone()))).collect()
+    }
+
+    /// Checks a worker's finished tasks for worker-local failures, and returns whether it may get new tasks.
+    ///
+    /// After such a failure, the worker is excluded for [`EXCLUSION_PERIOD`] if another worker is available. Otherwise
+    /// the failure is made non-retryable, which fails the query.
+    fn process_task_statuses(
+        &self,
+        name: &str,
+        members: &BTreeMap<String, RegisteredWorker>,
+        statuses: &mut [TaskStatus],
+    ) -> bool {
+        let mut excluded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        excluded.retain(|_, (since, _)| since.elapsed() < EXCLUSION_PERIOD);
+        let has_other_worker =
+            members.iter().any(|(other, registered)| other != name && !registered.draining && !excluded.contains_key(other));
+        for status in statuses {
+            let Some(Status::Failed(failed)) = &mut status.status else { continue };
+            if !failed.error.contains(WORKER_LOCAL_ERROR_PREFIX) {
+                continue;
+            }
+            failed.count_to_failures = false;
+            if has_other_worker {
+                tracing::warn!(
+                    worker = name,
+                    error = failed.error,
+                    "worker excluded from queries; its tasks are reassigned to other workers"
+                );
+                excluded.insert(name.to_owned(), (Instant::now(), parse_task_error(&failed.error).to_string()));
+            } else {
+                failed.retryable = false;
+                failed.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));
+            }
+        }
+        !(has_other_worker && excluded.contains_key(name))
+    }
+}
+
+type GrpcResult<T> = Result<Response<T>, tonic::Status>;
+
+fn method_disabled<T>() -> GrpcResult<T> {
+    Err(tonic::Status::unimplemented("Ballista's scheduler API is disabled; submit queries through Sheaf's own services"))
+}
+
+#[tonic::async_trait]
+impl SchedulerGrpc for GuardedScheduler {
+    type ExecuteQueryPushStream = Pin<Box<dyn Stream<Item = Result<GetJobStatusResult, tonic::Status>> + Send>>;
+
+    async fn poll_work(&self, mut request: Request<PollWorkParams>) -> GrpcResult<PollWorkResult> {
+        // Hold the lock for the whole call, so that a removed worker can neither report results nor receive tasks
+        // afterward.
+        let members = self.members.read().await;
+        let name = request.get_ref().metadata.as_ref().map(|m| m.id.clone()).unwrap_or_default();
+        let Some(registered) = members.get(&name) else {
+            return Err(tonic::Status::failed_precondition(format!(
+                "worker `{name}` is not a member of this cluster; it must join again"
+            )));
+        };
+        let is_eligible = self.excluded.process_task_statuses(&name, &members, &mut request.get_mut().task_status);
+        if registered.draining || !is_eligible {
+            request.get_mut().num_free_vcores = 0;
+        }
+        self.server.poll_work(request).await
+    }
+
+    async fn register_executor(&self, _: Request<RegisterExecutorParams>) -> GrpcResult<RegisterExecutorResult> {
+        method_disabled()
+    }
+    async fn heart_beat_from_executor(&self, _: Request<HeartBeatParams>) -> GrpcResult<HeartBeatResult> {
+        method_disabled()
+    }
+    async fn update_task_status(&self, _: Request<UpdateTaskStatusParams>) -> GrpcResult<UpdateTaskStatusResult> {
+        method_disabled()
+    }
+    async fn create_update_session(&self, _: Request<CreateUpdateSessionParams>) -> GrpcResult<CreateUpdateSessionResult> {
+        method_disabled()
+    }
+    async fn remove_session(&self, _: Request<RemoveSessionParams>) -> GrpcResult<RemoveSessionResult> {
+        method_disabled()
+    }
+    async fn execute_query_push(&self, _: Request<ExecuteQueryParams>) -> GrpcResult<Self::ExecuteQueryPushStream> {
+        method_disabled()
+    }
+    async fn execute_query(&self, _: Request<ExecuteQueryParams>) -> GrpcResult<ExecuteQueryResult> {
+        method_disabled()
+    }
+    async fn get_job_status(&self, _: Request<GetJobStatusParams>) -> GrpcResult<GetJobStatusResult> {
+        method_disabled()
+    }
+    async fn get_job_metrics(&self, _: Request<GetJobMetricsParams>) -> GrpcResult<GetJobMetricsResult> {
+        method_disabled()
+    }
+    async fn executor_stopped(&self, _: Request<ExecutorStoppedParams>) -> GrpcResult<ExecutorStoppedResult> {
+        method_disabled()
+    }
+    async fn cancel_job(&self, _: Request<CancelJobParams>) -> GrpcResult<CancelJobResult> {
+        method_disabled()
+    }
+    async fn clean_job_data(&self, _: Request<CleanJobDataParams>) -> GrpcResult<CleanJobDataResult> {
+        method_disabled()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ballista_core::serde::protobuf::FailedTask;
+
+    fn failed(error: &str) -> Vec<TaskStatus> {
+        let failed = FailedTask { error: error.to_owned(), retryable: true, count_to_failures: true, failed_reason: None };
+        vec![TaskStatus { status: Some(Status::Failed(failed)), ..TaskStatus::default() }]
+    }
+
+    fn retryable(ended: &[TaskStatus]) -> bool {
+        let Some(Status::Failed(failed)) = &ended[0].status else { panic!("{ended:?}") };
+        failed.retryable
+    }
+
+    #[test]
+    fn a_worker_local_failure_excludes_the_worker_while_others_are_available() {
+        let registered = RegisteredWorker { member: QueryWorker { threads: 1, memory: 0 }, draining: false };
+        let members = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), registered)));
+        let excluded = ExcludedExecutors::default();
+        let mut statuses = failed("disk full");
+        assert!(excluded.process_task_statuses("a", &members, &mut statuses) && retryable(&statuses));
+        let mut statuses = failed(&format!("IO error: {WORKER_LOCAL_ERROR_PREFIX}outside the allowed folders"));
+        assert!(!excluded.process_task_statuses("a", &members, &mut statuses) && retryable(&statuses));
+        assert!(
+            !excluded.process_task_statuses("a", &members, &mut []) && excluded.process_task_statuses("b", &members, &mut [])
+        );
+        // No other worker is available, so the failure is not retried and the query fails.
+        assert!(excluded.process_task_statuses("b", &members, &mut statuses) && !retryable(&statuses));
+        let alone = members.into_iter().filter(|(name, _)| name == "a").collect();
+        assert!(excluded.process_task_statuses("a", &alone, &mut []));
+    }
+}

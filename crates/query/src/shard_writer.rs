@@ -1,0 +1,192 @@
+//! The shard writer: an operator that takes rows with their buckets, and writes each bucket as Parquet files in
+//! canonical order.
+//!
+//! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
+//! content, so a repeated or abandoned attempt cannot change a committed bucket.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, UInt32Array, UInt64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::StreamExt;
+use serde::{Deserialize, Serialize};
+use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
+use sheaf_sql::physical::unary::unknown_partitioning;
+use sheaf_sql::unary;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::bucket::external_error;
+use super::bucket_spill::{BucketBuffer, BucketRows};
+use super::commit_markers::{BucketFile, CommitMarker, CommitMarkerStore};
+use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
+
+/// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
+const MAX_FILE_BYTES: usize = 256 << 20;
+
+/// The configuration of the shard writer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ShardWriterOptions {
+    /// The store directory for the job's prepared rows.
+    pub(super) area: String,
+    /// The columns that determine the canonical order of rows.
+    pub(super) by: RowOrdering,
+    /// Number of rows per shard.
+    pub(super) shard_rows: u32,
+    /// Set for single-task execution, where one bucket holds all rows. The value is the number of bucket bits that a
+    /// distributed run would use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) whole: Option<u32>,
+}
+
+/// An operator that writes buckets, and outputs one row for each bucket that it wrote.
+#[derive(Debug)]
+pub(super) struct ShardsExec {
+    input: Arc<dyn ExecutionPlan>,
+    options: ShardWriterOptions,
+    properties: Arc<PlanProperties>,
+}
+
+impl ShardsExec {
+    pub(super) fn new(input: Arc<dyn ExecutionPlan>, options: ShardWriterOptions) -> Self {
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(written_schema()),
+            unknown_partitioning(&input),
+            EmissionType::Final,
+            input.properties().boundedness,
+        ));
+        Self { input, options, properties }
+    }
+
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self::new(input, self.options.clone()))
+    }
+
+    pub(super) fn options(&self) -> &ShardWriterOptions {
+        &self.options
+    }
+}
+
+/// Returns the output schema: the bucket number and its row count.
+fn written_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![Field::new("bucket", DataType::UInt32, false), Field::new("rows", DataType::UInt64, false)]))
+}
+
+impl DisplayAs for ShardsExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ShardsExec: area={}", self.options.area)
+    }
+}
+
+impl ExecutionPlan for ShardsExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let input = self.input.execute(partition, Arc::clone(&context))?;
+        let stores = context.session_config().get_extension::<StoreRegistry>();
+        let stores = stores.ok_or_else(|| {
+            DataFusionError::Internal("no object stores are configured in this process to write shards to".to_owned())
+        })?;
+        let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
+        let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), writing: self.options.clone(), memory, context };
+        let written = futures::stream::once(writer.write(input));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), written)))
+    }
+}
+
+/// Writes the buckets of one partition.
+struct PartitionWriter {
+    stores: StoreRegistry,
+    writing: ShardWriterOptions,
+    memory: MemoryReservation,
+    context: Arc<TaskContext>,
+}
+
+impl PartitionWriter {
+    async fn write(self, mut input: SendableRecordBatchStream) -> Result<RecordBatch> {
+        let Self { stores, writing, memory, context } = self;
+        let markers = CommitMarkerStore::new(&stores, &writing.area);
+        let done = markers.committed_buckets().await.map_err(external_error)?;
+        let budget = match context.memory_pool().memory_limit() {
+            MemoryLimit::Finite(bytes) => bytes,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
+        };
+        let disk = Arc::clone(&context.runtime_env().disk_manager);
+        let mut buffer = BucketBuffer::new(&input.schema(), memory, budget, Arc::clone(&disk));
+        while let Some(batch) = input.next().await {
+            buffer.add(batch?)?;
+        }
+        // An exhausted input may still hold memory.
+        drop(input);
+        let sort = ExternalSort { schema: buffer.schema(), by: writing.by.clone(), budget, disk };
+        let (mut buckets, mut rows) = (Vec::new(), Vec::new());
+        for bucket in buffer.buckets() {
+            if done.contains(&bucket) {
+                continue;
+            }
+            let marker = write_bucket(&stores, &writing, &sort, bucket, buffer.take(bucket)?).await?;
+            markers.commit(&marker).await.map_err(external_error)?;
+            buckets.push(bucket);
+            rows.push(marker.rows());
+        }
+        Ok(RecordBatch::try_new(written_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
+    }
+}
+
+/// Sorts, encodes and stores a bucket, and returns the marker that commits it.
+async fn write_bucket(
+    stores: &StoreRegistry,
+    options: &ShardWriterOptions,
+    sort: &ExternalSort,
+    bucket: u32,
+    rows: BucketRows,
+) -> Result<CommitMarker> {
+    let (count, mut sorted, mut merger) = match rows {
+        BucketRows::InMemory(batch) => {
+            (batch.num_rows(), Some(SortedRows::sort(batch, &options.by).map_err(external_error)?), None)
+        }
+        // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
+        // task.
+        BucketRows::Spilled(_) if options.whole.is_some() => {
+            return Err(DataFusionError::ResourcesExhausted("the result does not fit in the memory of one task".to_owned()));
+        }
+        BucketRows::Spilled(segments) => {
+            let count: usize = segments.iter().map(|segment| segment.rows).sum();
+            tracing::info!(bucket, rows = count, "a bucket does not fit in its task's memory; sorting it on disk");
+            let mut merger = sort.sort(&segments).await?;
+            (count, merger.next_rows()?, Some(merger))
+        }
+    };
+    // A file is encoded in memory before it is stored.
+    let file_bytes = (sort.budget / 8).min(MAX_FILE_BYTES);
+    let layout = BucketLayout {
+        ordering: options.by.clone(),
+        shard_rows: options.shard_rows as usize,
+        single_file_bucket_bits: options.whole,
+        file_bytes,
+    };
+    let (mut encoder, mut files) = (BucketEncoder::new(layout, count), Vec::new());
+    while let Some(rows) = sorted {
+        for file in encoder.push(rows).map_err(external_error)? {
+            let name = file.name(bucket as usize);
+            let location = stores.canonical(&format!("{}/{name}", options.area)).map_err(external_error)?;
+            files.push(BucketFile { name, bytes: file.bytes.len() as u64, groups: file.groups });
+            stores.put_content_addressed(&location, file.bytes.into()).await.map_err(external_error)?;
+        }
+        tokio::task::yield_now().await;
+        sorted = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
+    }
+    Ok(CommitMarker { bucket, digest: format!("{:032x}", encoder.finish().map_err(external_error)?), files })
+}

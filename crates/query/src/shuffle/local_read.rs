@@ -1,0 +1,222 @@
+//! Local shuffle reads between workers on the same machine.
+//!
+//! Each worker registers a symlink to its shuffle directory in a *registry* directory that only the current user can
+//! access. Before a task starts, the shuffle files that it needs from such workers are hard-linked into its own
+//! worker's directory, where Ballista reads them as local files. Files that cannot be linked are fetched over the
+//! network.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+use ballista_core::execution_plans::ShuffleReaderExec;
+use ballista_core::serde::scheduler::PartitionLocation;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::physical_plan::ExecutionPlan;
+use std::sync::Arc;
+
+/// Finds and links the shuffle files of other workers on this machine.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalShuffleLinker {
+    /// This worker's shuffle directory.
+    work_dir: PathBuf,
+    /// The registry directory, or `None` if no directory private to the user is available.
+    registry: Option<PathBuf>,
+}
+
+/// A worker's entry in the registry directory, which is removed on drop.
+#[derive(Debug)]
+pub(crate) struct LocalShuffleRegistration(Option<PathBuf>);
+
+impl Drop for LocalShuffleRegistration {
+    fn drop(&mut self) {
+        if let Some(entry) = self.0.take() {
+            remove_entry(&entry);
+        }
+    }
+}
+
+impl LocalShuffleLinker {
+    /// Creates a linker for the shuffle directory `work`, with the registry under the directory `temporary`.
+    pub(crate) fn new(work: &Path, temporary: &Path) -> Self {
+        let board = open_registry(work, temporary);
+        if let Err(error) = &board {
+            tracing::info!(%error, "local shuffle reads are unavailable; shuffle data of workers on this machine is fetched over the network");
+        }
+        Self { work_dir: work.to_owned(), registry: board.ok() }
+    }
+
+    /// Registers this worker's shuffle directory under the given executor ID.
+    pub(crate) fn register(&self, executor: &str) -> LocalShuffleRegistration {
+        let Some(registry) = &self.registry else { return LocalShuffleRegistration(None) };
+        self.remove_stale_entries(registry);
+        let entry = registry.join(executor);
+        match symlink(&self.work_dir, &entry) {
+            Ok(()) => LocalShuffleRegistration(Some(entry)),
+            Err(error) => {
+                tracing::info!(%error, "failed to register for local shuffle reads; other workers on this machine fetch over the network");
+                LocalShuffleRegistration(None)
+            }
+        }
+    }
+
+    /// Removes dangling entries that killed processes left behind, and entries from this worker's earlier sessions.
+    fn remove_stale_entries(&self, registry: &Path) {
+        let Ok(entries) = fs::read_dir(registry) else { return };
+        for entry in entries.flatten().map(|entry| entry.path()) {
+            if fs::read_link(&entry).is_ok_and(|to| to == self.work_dir || !to.exists()) {
+                remove_entry(&entry);
+            }
+        }
+    }
+
+    /// Hard-links the shuffle files that `plan` reads from other workers on this machine.
+    pub(crate) fn link_plan_inputs(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<()> {
+        let Some(registry) = &self.registry else { return Ok(()) };
+        plan.apply(|node| {
+            if let Some(reader) = node.downcast_ref::<ShuffleReaderExec>() {
+                for location in reader.partition.iter().flatten() {
+                    self.link_file(registry, location)?;
+                }
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok(())
+    }
+
+    fn link_file(&self, registry: &Path, location: &PartitionLocation) -> Result<()> {
+        let target = location.path(&self.work_dir.display().to_string())?;
+        let source = location.path(&registry.join(&location.executor_meta.id).display().to_string())?;
+        if target.exists() || !source.exists() {
+            return Ok(());
+        }
+        // Link the index first, because readers only check that the data file exists.
+        let index = |data: &Path| data.with_extension("arrow.index");
+        let linked = match location.is_sort_shuffle {
+            true => create_hard_link(&index(&source), &index(&target)).and_then(|()| create_hard_link(&source, &target)),
+            false => create_hard_link(&source, &target),
+        };
+        if let Err(error) = linked {
+            tracing::debug!(%error, file = %source.display(), "failed to link a local shuffle file; fetching it over the network");
+        }
+        Ok(())
+    }
+}
+
+fn create_hard_link(source: &Path, target: &Path) -> io::Result<()> {
+    if let Some(folder) = target.parent() {
+        fs::create_dir_all(folder)?;
+    }
+    match fs::hard_link(source, target) {
+        // Another task on this worker has already linked the file.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        linked => linked,
+    }
+}
+
+fn remove_entry(line: &Path) {
+    match fs::remove_file(line) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::debug!(%error, line = %line.display(), "failed to remove an entry from the local shuffle registry");
+        }
+        _ => {}
+    }
+}
+
+/// Creates or opens the current user's registry directory.
+///
+/// Fails if another user can access it, because anyone who can write to it could inject rows into queries.
+fn open_registry(work: &Path, temporary: &Path) -> io::Result<PathBuf> {
+    let user = fs::metadata(work)?.uid();
+    let board = temporary.join(format!("sheaf-exchange-{user}"));
+    match fs::DirBuilder::new().mode(0o700).create(&board) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let metadata = fs::symlink_metadata(&board)?;
+    match metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0 {
+        true => Ok(board),
+        false => Err(io::Error::other(format!("{} is accessible to other users", board.display()))),
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use ballista_core::JobId;
+    use ballista_core::serde::scheduler::{
+        ExecutorMetadata, ExecutorOperatingSystemSpecification, ExecutorSpecification, PartitionId, PartitionStats,
+    };
+    use std::os::unix::fs::PermissionsExt;
+
+    fn location(executor: &str, sorted: bool) -> PartitionLocation {
+        PartitionLocation {
+            map_partition_id: 0,
+            partition_id: PartitionId::new(&JobId::from("job"), 1, 0),
+            executor_meta: ExecutorMetadata {
+                id: executor.to_owned(),
+                host: String::new(),
+                port: 0,
+                grpc_port: 0,
+                specification: ExecutorSpecification::default(),
+                os_info: ExecutorOperatingSystemSpecification::default(),
+            },
+            partition_stats: PartitionStats::default(),
+            file_id: Some(3),
+            is_sort_shuffle: sorted,
+        }
+    }
+
+    fn linker(root: &Path, name: &str) -> LocalShuffleLinker {
+        let work = root.join(name);
+        fs::create_dir_all(&work).unwrap();
+        LocalShuffleLinker::new(&work, root)
+    }
+
+    #[test]
+    fn shuffle_files_of_a_registered_worker_are_linked() {
+        let root = tempfile::tempdir().unwrap();
+        let (ours, theirs) = (linker(root.path(), "ours"), linker(root.path(), "theirs"));
+        let registration = theirs.register("them");
+        let registry = ours.registry.clone().unwrap();
+        for sorted in [true, false] {
+            let location = location("them", sorted);
+            let there = location.path(&theirs.work_dir.display().to_string()).unwrap();
+            let here = location.path(&ours.work_dir.display().to_string()).unwrap();
+            ours.link_file(&registry, &location).unwrap();
+            assert!(!here.exists(), "nothing was written yet");
+            fs::create_dir_all(there.parent().unwrap()).unwrap();
+            fs::write(there.with_extension("arrow.index"), "index").unwrap();
+            fs::write(&there, "rows").unwrap();
+            ours.link_file(&registry, &location).unwrap();
+            fs::remove_dir_all(there.parent().unwrap()).unwrap();
+            assert_eq!(fs::read_to_string(&here).unwrap(), "rows");
+            assert_eq!(here.with_extension("arrow.index").exists(), sorted);
+        }
+        drop(registration);
+        assert_eq!(fs::read_dir(&registry).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_registry_accessible_to_other_users_is_rejected() {
+        let root = tempfile::tempdir().unwrap();
+        let registry = linker(root.path(), "ours").registry.unwrap();
+        fs::set_permissions(&registry, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(linker(root.path(), "ours").registry.is_none());
+    }
+
+    #[test]
+    fn stale_registry_entries_are_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let (ours, theirs) = (linker(root.path(), "ours"), linker(root.path(), "theirs"));
+        std::mem::forget((ours.register("killed"), theirs.register("gone")));
+        fs::remove_dir_all(&theirs.work_dir).unwrap();
+        let _registration = ours.register("alive");
+        let registry = ours.registry.clone().unwrap();
+        let entries: Vec<_> = fs::read_dir(registry).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(entries, ["alive"]);
+    }
+}

@@ -1,0 +1,98 @@
+//! Chooses the number of shuffle partitions from the size of the data.
+//!
+//! With n partitions, n tasks each write n blocks, and every block has a fixed cost on two workers and on the coordinator. Small
+//! data therefore gets few partitions, however large the cluster is. Large data gets enough of them to use all task slots, to fit
+//! the memory of a task, and to keep blocks small, because a reader buffers a remote block outside its memory pool.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::physical_plan::ExecutionPlan;
+
+use crate::QueryWorker;
+use crate::estimate::{peak_bytes, scanned_bytes};
+use crate::task_memory::MemoryMode;
+use crate::tuning::QueryTuning;
+
+/// The number of partitions that even the smallest query gets, if the cluster has as many threads. Their blocks cost little, and
+/// few rows can be expensive to compute.
+const BASE_PARTITIONS: usize = 8;
+/// The least input, in bytes, that is worth another task.
+const PARTITION_BYTES: usize = 8 << 20;
+/// The smallest average block, in bytes, whose rows cost more than the block itself.
+const EFFICIENT_BLOCK_BYTES: usize = 256 << 10;
+/// The range of the largest planned block, in bytes. Within it, a block may take a quarter of a task's memory.
+const BLOCK_BYTES: [usize; 2] = [8 << 20, 64 << 20];
+/// The number of partitions beyond which none are added to make blocks smaller.
+const MAX_PARTITIONS: usize = 512;
+
+/// Returns the number of partitions with which a query is planned first.
+pub(crate) fn initial_partitions(members: &[QueryWorker], mode: MemoryMode) -> usize {
+    let base = members.iter().map(|member| member.threads as usize).sum::<usize>().clamp(1, BASE_PARTITIONS);
+    match mode {
+        MemoryMode::HashJoins => base,
+        // The query has run out of memory, so its estimates cannot be trusted.
+        MemoryMode::SortMergeJoins | MemoryMode::Exclusive => base.max(task_slots(members)),
+    }
+}
+
+/// Returns the number of partitions that a plan should have. It is at least the number that it was planned for.
+pub(crate) fn partitions(plan: &Arc<dyn ExecutionPlan>, tuning: &QueryTuning, members: &[QueryWorker]) -> Result<usize> {
+    let slots = task_slots(members);
+    let parallel = match tuning.partitions < slots {
+        true => useful_tasks(peak_bytes(plan)?, tuning.task_bytes).clamp(tuning.partitions, slots),
+        false => tuning.partitions,
+    };
+    Ok(with_small_blocks(scanned_bytes(plan)?, parallel, tuning.task_bytes))
+}
+
+/// Returns the size in bytes that shuffle blocks are planned not to exceed.
+pub(crate) fn block_bytes(task_bytes: usize) -> usize {
+    (task_bytes / 4).clamp(BLOCK_BYTES[0], BLOCK_BYTES[1])
+}
+
+fn task_slots(members: &[QueryWorker]) -> usize {
+    members.iter().map(QueryWorker::task_slots).sum()
+}
+
+/// Returns the number of tasks among which it pays to divide `bytes`.
+fn useful_tasks(bytes: usize, task_bytes: usize) -> usize {
+    let for_speed = bytes.div_ceil(PARTITION_BYTES).min((bytes / EFFICIENT_BLOCK_BYTES).isqrt());
+    // A join builds a hash table only of a partition that takes at most a quarter of the task's memory.
+    for_speed.max(bytes.div_ceil(task_bytes / 4))
+}
+
+/// Returns the smallest multiple of `parallel` with which blocks are small enough. A multiple keeps the last wave of tasks full.
+fn with_small_blocks(bytes: usize, parallel: usize, task_bytes: usize) -> usize {
+    let least = ((bytes / block_bytes(task_bytes)) as f64).sqrt().ceil() as usize;
+    least.div_ceil(parallel).clamp(1, MAX_PARTITIONS.div_ceil(parallel)) * parallel
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_stay_small() {
+        assert_eq!(with_small_blocks(0, 2, 1 << 30), 2);
+        assert_eq!(with_small_blocks(200 << 20, 2, 1 << 30), 2);
+        assert_eq!(with_small_blocks(4 << 30, 2, 1 << 30), 8);
+        assert_eq!(with_small_blocks(4 << 30, 3, 16 << 20), 24);
+        assert_eq!(with_small_blocks(usize::MAX, 3, 16 << 20), 513);
+    }
+
+    #[test]
+    fn tasks_follow_the_data_and_the_memory_of_a_task() {
+        assert_eq!([1 << 20, 120 << 20, 16 << 30, 1 << 40].map(|bytes| useful_tasks(bytes, 4 << 30)), [1, 15, 256, 2048]);
+        assert_eq!(useful_tasks(16 << 30, 64 << 20), 1024);
+        assert!(useful_tasks(usize::MAX, 4 << 30) > 1 << 20);
+    }
+
+    #[test]
+    fn a_large_cluster_starts_with_few_partitions_unless_memory_ran_out() {
+        let cluster = [QueryWorker { threads: 16, memory: 32 << 30 }; 100];
+        assert_eq!(initial_partitions(&cluster, MemoryMode::HashJoins), 8);
+        assert_eq!(initial_partitions(&cluster, MemoryMode::SortMergeJoins), 1600);
+        assert_eq!(initial_partitions(&[QueryWorker { threads: 3, memory: 0 }], MemoryMode::Exclusive), 3);
+    }
+}

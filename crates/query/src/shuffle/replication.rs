@@ -1,0 +1,99 @@
+//! Shuffle data replication to the object store.
+//!
+//! A task's output is copied to the store before the task counts as done. If its worker is lost, readers fetch the
+//! replica instead, so only the tasks that were running on that worker are repeated.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::OnceCell;
+
+use crate::shuffle::cleanup;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+/// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three.
+const SINGLE_PUT_BYTES: u64 = 8 << 20;
+
+/// Uploads and downloads replicas of shuffle files for this process.
+#[derive(Debug, Clone)]
+pub(crate) struct ShuffleReplicas {
+    stores: StoreRegistry,
+    /// The local directory for downloaded replicas, laid out like a Ballista work directory.
+    local: PathBuf,
+    inner: Arc<Mutex<ReplicaState>>,
+}
+
+#[derive(Debug, Default)]
+struct ReplicaState {
+    /// The store directory of each query's replicas, by query ID.
+    directories: HashMap<String, String>,
+    /// The files that have been downloaded or are being downloaded.
+    files: HashMap<PathBuf, Arc<OnceCell<()>>>,
+}
+
+impl ShuffleReplicas {
+    /// Creates an instance that downloads replicas into the directory `local`.
+    pub(crate) fn new(stores: StoreRegistry, local: PathBuf) -> Self {
+        Self { stores, local, inner: Arc::default() }
+    }
+
+    /// Returns the local directory for downloaded replicas.
+    pub(crate) fn local_dir(&self) -> &Path {
+        &self.local
+    }
+
+    /// Registers the store directory that holds a query's replicas.
+    pub(crate) fn register_query(&self, job: &str, directory: &str) {
+        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        inner.directories.entry(job.to_owned()).or_insert_with(|| directory.trim_end_matches('/').to_owned());
+    }
+
+    /// Returns whether the query is registered as replicated.
+    pub(crate) fn is_replicated(&self, job: &str) -> bool {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).directories.contains_key(job)
+    }
+
+    /// Uploads a shuffle file from under the stage's local `directory`. Does nothing if the query is not replicated.
+    pub(crate) async fn upload(&self, job: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
+        let relative = file.strip_prefix(directory).map_err(|e| DataError::internal("replicate shuffle data", e))?;
+        let Some(location) = self.location(job, stage, relative) else { return Ok(()) };
+        let unreadable = |source| DataError::Spill { action: "read shuffle data", source };
+        if tokio::fs::metadata(file).await.map_err(unreadable)?.len() > SINGLE_PUT_BYTES {
+            return self.stores.put_file(&location, file).await;
+        }
+        self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(unreadable)?.into()).await
+    }
+
+    /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
+    pub(crate) async fn download(&self, job: &str, stage: usize, relative: &Path) -> Result<bool, DataError> {
+        let Some(location) = self.location(job, stage, relative) else { return Ok(false) };
+        let file = self.local.join(job).join(stage.to_string()).join(relative);
+        let cell = {
+            let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(inner.files.entry(file.clone()).or_default())
+        };
+        cell.get_or_try_init(|| self.stores.get_file(&location, &file)).await?;
+        Ok(true)
+    }
+
+    /// Unregisters a query and removes its downloaded files.
+    pub(crate) async fn remove_query(&self, job: &str) {
+        let folder = self.local.join(job);
+        {
+            let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+            inner.directories.remove(job);
+            inner.files.retain(|file, _| !file.starts_with(&folder));
+        }
+        if let Err(error) = cleanup::remove_directory(&folder).await {
+            tracing::warn!(%error, folder = %folder.display(), "failed to remove the downloaded shuffle data of a finished query");
+        }
+    }
+
+    fn location(&self, job: &str, stage: usize, relative: &Path) -> Option<String> {
+        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let folder = inner.directories.get(job)?;
+        Some(format!("{folder}/{job}/{stage}/{}", relative.display()))
+    }
+}

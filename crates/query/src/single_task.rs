@@ -1,0 +1,69 @@
+//! Single-task execution of a job's small query.
+//!
+//! One task computes all rows and writes them as a single bucket, so there is no shuffle and nothing to replicate.
+
+use std::sync::Arc;
+
+use ballista_scheduler::scheduler_server::event::SubmitPlan;
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::plan::{DatasetPlan, SingleTaskPlan};
+use sheaf_dataflow::query::{QueryProgress, failure};
+use sheaf_dataflow::sink::RowOrdering;
+use sheaf_storage::error::DataError;
+
+use super::DistributedQueryRunner;
+use super::bucket::{BucketExec, BucketSpec};
+use super::commit_markers::CommitMarkerStore;
+use super::prepare::dataset_bucket_bits;
+use super::shard_writer::{ShardWriterOptions, ShardsExec};
+use super::task_memory::{MemoryMode, task_bytes};
+use crate::tuning::QueryTuning;
+
+/// Minimum ratio of the task's memory to the number of bytes that the query reads.
+const MIN_MEMORY_RATIO: usize = 8;
+
+impl DistributedQueryRunner {
+    /// Runs the query as a single task and returns the dataset written under `area`.
+    ///
+    /// Returns `None` if the task has too little memory; the caller then runs the distributed plan. Output goes to a
+    /// separate subdirectory because an earlier distributed attempt may have left buckets in `area`.
+    pub(super) async fn run_single_task(
+        &self,
+        (planned, single_task): (&DatasetPlan, &SingleTaskPlan),
+        area: &str,
+        report: &mut (impl FnMut(QueryProgress) + Send),
+    ) -> Result<Option<Dataset>, DataError> {
+        let (input, task_bytes) = (&planned.dataset, task_bytes(&self.wait_for_workers(report).await));
+        if single_task.bytes > task_bytes / MIN_MEMORY_RATIO {
+            return Ok(None);
+        }
+        let (area, by) = (format!("{}/whole", area.trim_end_matches('/')), RowOrdering::for_dataset(input));
+        let rows = BucketExec::try_new(Arc::clone(&single_task.plan), BucketSpec { by: by.clone(), bits: 0, done: Vec::new() });
+        let options =
+            ShardWriterOptions { area: area.clone(), by, shard_rows: input.shard_rows, whole: Some(dataset_bucket_bits(input)) };
+        let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(rows.map_err(|e| failure(&e))?), options)));
+        let session =
+            self.session(planned, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
+        // Hold back the final progress report until the row count has been read from the commit marker.
+        let report_unfinished = |progress: QueryProgress| {
+            if progress.stages_done == 0 {
+                report(progress);
+            }
+        };
+        match self.scheduler.submit("prepare", session, &plan, &self.tracker).await?.wait(report_unfinished).await {
+            Err(DataError::Memory { message, .. }) => {
+                tracing::info!(
+                    why = message,
+                    "the query needs more memory than one task has; running the distributed plan instead"
+                );
+                return Ok(None);
+            }
+            result => result?,
+        };
+        let dataset =
+            self.dataset_from_markers(input, &area, &CommitMarkerStore::new(&self.stores, &area).read_all().await?).await?;
+        self.tracker.lock().record_single_task_rows(dataset.rows());
+        report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });
+        Ok(Some(dataset))
+    }
+}

@@ -1,0 +1,131 @@
+//! Cooperative cancellation and yielding for running plans.
+//!
+//! Ballista's shuffle writers run a plan in Tokio tasks that cannot be aborted from outside, and an expanding join can
+//! compute for a long time without polling its input. Wrapper operators therefore check a cancellation token and yield
+//! to the runtime periodically. They are inserted when a task starts and are never serialized.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use ballista_core::error::BallistaError;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::{
+    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+};
+use futures::{Stream, StreamExt};
+use tokio_util::sync::CancellationToken;
+
+use sheaf_sql::unary;
+
+/// Time for which a stream may run before it yields to other tasks.
+const YIELD_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A plan gets a wrapper at least every so many operators. Starting and polling a plan recurse through all of them, on
+/// threads of Ballista's whose stack size is fixed, so each wrapper makes sure that enough stack is left.
+const OPERATORS_PER_WRAPPER: usize = 16;
+/// The stack that the operators down to the next wrapper can count on, in bytes.
+const STACK_RESERVE: usize = 1 << 20;
+/// The size of an additional stack segment, in bytes.
+const STACK_SEGMENT: usize = 8 << 20;
+
+/// Makes a shuffle writer's plan cancellable by wrapping its leaves, its joins and the writer's direct inputs.
+pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
+    let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
+    let mut operators = 0_usize;
+    let mut wrap = |node: Arc<dyn ExecutionPlan>| {
+        operators += 1;
+        let needs_wrapper = node.children().is_empty()
+            || operators.is_multiple_of(OPERATORS_PER_WRAPPER)
+            || node.is::<CrossJoinExec>()
+            || node.is::<NestedLoopJoinExec>()
+            || node.is::<HashJoinExec>()
+            || node.is::<SortMergeJoinExec>();
+        Ok(match needs_wrapper {
+            true => Transformed::yes(wrap_input(node)),
+            false => Transformed::no(node),
+        })
+    };
+    let mut inputs = Vec::new();
+    for child in writer.children() {
+        inputs.push(wrap_input(Arc::clone(child).transform_up(&mut wrap)?.data));
+    }
+    writer.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+}
+
+/// Passes its input through, checking for cancellation and yielding between batches.
+#[derive(Debug)]
+struct CancellableExec {
+    input: Arc<dyn ExecutionPlan>,
+    token: CancellationToken,
+}
+
+impl CancellableExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self { input, token: self.token.clone() })
+    }
+}
+
+impl DisplayAs for CancellableExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CancellableExec")
+    }
+}
+
+impl ExecutionPlan for CancellableExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let input = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || self.input.execute(partition, context))?;
+        Ok(Box::pin(CancellableStream { input, token: self.token.clone(), last_yield: Instant::now() }))
+    }
+}
+
+struct CancellableStream {
+    input: SendableRecordBatchStream,
+    token: CancellationToken,
+    /// The time at which the stream last yielded.
+    last_yield: Instant,
+}
+
+impl Stream for CancellableStream {
+    type Item = Result<RecordBatch>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.token.is_cancelled() {
+            return Poll::Ready(Some(Err(DataFusionError::External(Box::new(BallistaError::Cancelled)))));
+        }
+        if this.last_yield.elapsed() >= YIELD_INTERVAL {
+            this.last_yield = Instant::now();
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let polled = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || this.input.poll_next_unpin(context));
+        if polled.is_pending() {
+            this.last_yield = Instant::now();
+        }
+        polled
+    }
+}
+
+impl RecordBatchStream for CancellableStream {
+    fn schema(&self) -> SchemaRef {
+        self.input.schema()
+    }
+}

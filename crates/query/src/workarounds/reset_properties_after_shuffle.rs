@@ -1,0 +1,208 @@
+//! Resets ordering and equivalence properties above shuffles, and inserts the sorts that are then missing.
+//!
+//! A Ballista shuffle preserves neither the order of rows within a partition nor the knowledge that a column is
+//! constant. DataFusion assumes that both survive a repartition, and can omit a sort that a window or join above it
+//! needs.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::{Distribution, EquivalenceProperties, LexOrdering, OrderingRequirements};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
+use datafusion::physical_plan::{
+    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
+    ReplaceChildrenOptions, StatisticsArgs,
+};
+use sheaf_sql::unary;
+
+type OptimizerRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
+
+/// Wraps the DataFusion rule that plans repartitions and sorts, and adds the sorts that are needed once shuffles lose
+/// their properties.
+#[derive(Debug)]
+pub(crate) struct ResetPropertiesAfterShuffle(pub(crate) OptimizerRule);
+
+impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let plan = plan.transform_up(|node| hide_small_row_counts(node, config))?.data;
+        let plan = self.0.optimize(plan, config)?;
+        // Wrap each shuffle so that the operators above it see no inherited properties, and add the missing sorts
+        // bottom-up.
+        let sorted = plan.transform_up(|node| {
+            let node = insert_missing_sorts(node)?;
+            let is_shuffle =
+                node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>() || node.is::<SortPreservingMergeExec>();
+            Ok(Transformed::yes(if is_shuffle { Arc::new(ResetPropertiesExec::new(node)) } else { node }))
+        })?;
+        // Remove the temporary wrappers.
+        let unwrapped = sorted.data.transform_up(|node| match node.downcast_ref::<ResetPropertiesExec>() {
+            Some(exchanged) => Ok(Transformed::yes(Arc::clone(&exchanged.input))),
+            None => Ok(Transformed::no(node)),
+        });
+        Ok(unwrapped?.data)
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn schema_check(&self) -> bool {
+        self.0.schema_check()
+    }
+}
+
+/// Hides the row count of a small input, gathered into one partition, from an operator that requires hash partitioning.
+///
+/// DataFusion would skip the repartition for so few rows. Ballista's scheduler does not know the row count and would
+/// add a repartition inside the stage, so that each of the stage's tasks would return all rows.
+fn hide_small_row_counts(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let needs = |node: &Arc<dyn ExecutionPlan>, is: fn(&Distribution) -> bool| {
+        node.input_distribution_requirements().per_child_distributions().any(is)
+    };
+    let by_keys = needs(&node, |need| !matches!(need, Distribution::SinglePartition | Distribution::UnspecifiedDistribution));
+    if !by_keys || config.execution.target_partitions == 1 {
+        return Ok(Transformed::no(node));
+    }
+    node.map_children(|input| {
+        let statistics = StatisticsContext::new().compute(input.as_ref(), &StatisticsArgs::new())?;
+        let hides = matches!(statistics.num_rows, Precision::Exact(rows) if rows <= config.execution.batch_size.get())
+            && input.exists(|below| Ok(needs(below, |need| matches!(need, Distribution::SinglePartition))))?;
+        Ok(if hides { Transformed::yes(Arc::new(ResetPropertiesExec::new(input)) as _) } else { Transformed::no(input) })
+    })
+}
+
+/// Inserts a sort below `node` for each input that does not satisfy a hard ordering requirement.
+fn insert_missing_sorts(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut changed = false;
+    let mut inputs = Vec::new();
+    for (input, needed) in node.children().into_iter().zip(node.required_input_ordering()) {
+        let order = needed.and_then(|needed| match needed {
+            hard @ OrderingRequirements::Hard(_) => Some(hard.into_single()),
+            OrderingRequirements::Soft(_) => None,
+        });
+        let order =
+            order.filter(|order| !input.equivalence_properties().ordering_satisfy_requirement(order.clone()).unwrap_or(false));
+        inputs.push(match order {
+            None => Arc::clone(input),
+            Some(order) => {
+                changed = true;
+                let parts = input.output_partitioning().partition_count() > 1;
+                Arc::new(SortExec::new(LexOrdering::from(order), Arc::clone(input)).with_preserve_partitioning(parts))
+            }
+        });
+    }
+    if !changed {
+        return Ok(node);
+    }
+    node.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+}
+
+/// A temporary pass-through operator that hides its input's ordering, equivalence properties and statistics during
+/// planning.
+#[derive(Debug)]
+struct ResetPropertiesExec {
+    input: Arc<dyn ExecutionPlan>,
+    properties: Arc<PlanProperties>,
+}
+
+impl ResetPropertiesExec {
+    fn new(input: Arc<dyn ExecutionPlan>) -> Self {
+        // A sort-preserving merge still guarantees its own sort order.
+        let order = input.downcast_ref::<SortPreservingMergeExec>().map(|merge| merge.expr().clone());
+        let equivalence = EquivalenceProperties::new_with_orderings(input.schema(), order);
+        let current = input.properties();
+        let properties =
+            PlanProperties::new(equivalence, current.partitioning.clone(), current.emission_type, current.boundedness);
+        Self { input, properties: Arc::new(properties) }
+    }
+
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        Ok(Self::new(input))
+    }
+}
+
+impl DisplayAs for ResetPropertiesExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ResetPropertiesExec")
+    }
+}
+
+impl ExecutionPlan for ResetPropertiesExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        self.input.execute(partition, context)
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::sync::Arc;
+
+    use datafusion::physical_plan::{ExecutionPlan, displayable};
+    use datafusion::prelude::SessionContext;
+    use sheaf_storage::stores::{StoreOptions, StoreRegistry};
+
+    use crate::config;
+    use crate::tuning::QueryTuning;
+
+    /// Returns the plan as first optimized, and after the second optimization that Ballista's scheduler performs.
+    async fn plans(sql: &str) -> [String; 2] {
+        let stores = StoreRegistry::new(StoreOptions::default()).unwrap();
+        let tuning = QueryTuning {
+            partitions: 2,
+            task_bytes: 64 << 20,
+            mode: crate::task_memory::MemoryMode::SortMergeJoins,
+            replica_dir: None,
+        };
+        let context = SessionContext::new_with_state(config::session_state(&stores, config::query_config(&tuning), 0));
+        let plan = context.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
+        let text = |plan: &Arc<dyn ExecutionPlan>| displayable(plan.as_ref()).indent(false).to_string();
+        let first = text(&plan);
+        let state = context.state();
+        let again = state.physical_optimizers().iter().try_fold(plan, |plan, rule| rule.optimize(plan, state.config_options()));
+        [first, text(&again.unwrap())]
+    }
+
+    /// Returns the line that follows each line starting with `start`.
+    fn lines_after<'t>(text: &'t str, start: &str) -> Vec<&'t str> {
+        let lines = || text.lines().map(str::trim);
+        lines().zip(lines().skip(1)).filter(|(line, _)| line.starts_with(start)).map(|(_, below)| below).collect()
+    }
+
+    const ROWS: &str = "(SELECT column1 AS a, column2 AS b FROM (VALUES (1, 2), (3, 4), (5, 6)))";
+
+    #[tokio::test]
+    async fn window_inputs_are_sorted_after_a_shuffle() {
+        // The second window's input would be sorted if there were no shuffle between the two windows.
+        let windows = "row_number() OVER (ORDER BY a) AS x, min(b) OVER (PARTITION BY a) AS y";
+        for plan in plans(&format!("SELECT {windows} FROM {ROWS}")).await {
+            let inputs = lines_after(&plan, "BoundedWindowAggExec");
+            assert!(inputs.iter().all(|input| !input.starts_with("RepartitionExec")), "{plan}");
+        }
+    }
+
+    #[tokio::test]
+    async fn offset_keeps_the_sort_order_of_its_input() {
+        let skipped = format!("(SELECT a FROM {ROWS} ORDER BY a DESC OFFSET 2)");
+        for plan in plans(&format!("SELECT x.a FROM {skipped} AS x JOIN {ROWS} AS y ON x.a = y.a")).await {
+            let input = lines_after(&plan, "GlobalLimitExec: skip=2");
+            assert!(input.len() == 1 && input[0].starts_with("RequireSinglePartitionExec: order=[a@0 DESC]"), "{plan}");
+        }
+    }
+}

@@ -1,0 +1,464 @@
+//! Job requests, which a client submits as JSON: a job to run, or a batch prediction with an existing model.
+//!
+//! This module also derives the jobs that a `predict` section or an existing model implies, so that planning and
+//! execution agree on them.
+
+use serde::{Deserialize, Serialize};
+use sheaf_dataflow::pipeline::FeaturePipeline;
+use sheaf_dataflow::score::{pipeline_features, set_input};
+use sheaf_job::{ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, TableSpec, WriteMode, WriteSpec};
+
+pub use crate::predict_request::PredictRequest;
+pub use crate::registry::ModelId;
+use crate::registry::ModelRecord;
+
+/// A request that a client submits to the cluster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobRequest {
+    /// Runs a job file.
+    Run {
+        /// The job.
+        job: Job,
+    },
+    /// Scores rows with a model.
+    Predict(PredictRequest),
+}
+
+/// A job that uses an existing model. The model is resolved when the job is accepted, because aliases may change
+/// afterward.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ExistingModelJob {
+    /// The job, completed with the settings from the model's record.
+    pub job: Job,
+    /// The model.
+    pub model: ModelId,
+    /// Whether the job only monitors its rows, as its `monitor` section specifies.
+    #[serde(default)]
+    pub monitors: bool,
+}
+
+impl ExistingModelJob {
+    /// Completes `job` with the model's tables, `prepare` query and column roles wherever it has none of its own.
+    pub fn new(job: &Job, reference: &str, record: &ModelRecord, pipeline: &FeaturePipeline) -> Self {
+        let model = ModelId::from_record(reference, record);
+        let (monitors, mut job) =
+            (job.monitor.is_some() && job.predict.is_none(), merge_with_model(job, &record.job_with_inferred_tables()));
+        if monitors && job.evaluate == EvaluateSpec::default() {
+            let EvaluateSpec { metrics, own, .. } = record.job.evaluate.clone();
+            job.evaluate = EvaluateSpec { metrics, own, ..EvaluateSpec::default() };
+        }
+        let mut existing = Self { job, model, monitors };
+        let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates());
+        let labels = if scores_only { LabelUse::Optional } else { LabelUse::Required };
+        // A job with its own SQL determines how its tables are read and which rows it scores.
+        let has_own_sql = !same_sql(&existing.job, &record.job);
+        if monitors || !has_own_sql {
+            let table_readings = if has_own_sql { &[][..] } else { &record.tables[..] };
+            set_input(&mut existing.job, table_readings, &pipeline_features(pipeline), labels);
+        }
+        let shows_target = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();
+        if let Some(input) = existing.job.scoring.as_mut().filter(|_| shows_target) {
+            input.keep.extend(existing.job.columns.target.clone());
+        }
+        existing
+    }
+
+    /// Returns whether the model is evaluated: the job requests evaluation, or requests nothing else.
+    pub fn evaluates(&self) -> bool {
+        let (requests_evaluation, writes) =
+            (self.job.evaluate != EvaluateSpec::default(), self.job.write != WriteSpec::default());
+        !self.monitors && (requests_evaluation || (self.job.predict.is_none() && !writes))
+    }
+
+    /// Returns a job over the monitored rows that have a label, or `None` if no row can have one.
+    ///
+    /// A label comes from the row itself, or from a table of delayed labels that is joined by key. Keys with
+    /// conflicting labels are dropped. `prepared` lists the columns of the monitored rows.
+    pub fn labeled_rows_job(&self, prepared: &[&str]) -> Result<Option<Job>, JobError> {
+        let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
+        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let mut job = Job { checks: Vec::new(), evaluate: monitor.with_labels(self.job.evaluate.clone()), ..self.job.clone() };
+        if let (Some(input), None) = (&mut job.scoring, &monitor.labels) {
+            // The rows' own labels count only where they would have counted in training.
+            input.labels = LabelUse::Required;
+        }
+        let select_all = job.tables.last().map(|table| format!("SELECT * FROM {}", quoted(&table.name)));
+        job.tables.push(TableSpec::view(PREPARED_VIEW, job.prepare.take().or(select_all).unwrap_or_default()));
+        let (label, key) = (quoted(target), job.columns.key.iter().map(|name| quoted(name)).collect::<Vec<_>>());
+        job.prepare = Some(match &monitor.labels {
+            None if prepared.contains(&target.as_str()) => format!("SELECT * FROM {PREPARED_VIEW} WHERE {label} IS NOT NULL"),
+            None => return Ok(None),
+            Some(_) if key.is_empty() => {
+                return Err(JobError::at("monitor.labels", "labels are joined by key, but the model has no key column")
+                    .hint("specify one with `columns: {key: …}`"));
+            }
+            Some(labels) => {
+                let selected: Vec<String> =
+                    prepared.iter().filter(|name| *name != target).map(|name| format!("p.{}", quoted(name))).collect();
+                let join_condition: Vec<String> = key.iter().map(|name| format!("p.{name} = l.{name}")).collect();
+                let (selected, join_condition, key, labels) =
+                    (selected.join(", "), join_condition.join(" AND "), key.join(", "), quoted(labels));
+                let label_ranges =
+                    format!("SELECT {key}, min({label}) AS _least, max({label}) AS _most FROM {labels} GROUP BY {key}");
+                format!(
+                    "SELECT {selected}, l._most AS {label} FROM {PREPARED_VIEW} p JOIN ({label_ranges}) l ON \
+                     {join_condition} WHERE l._least = l._most"
+                )
+            }
+        });
+        Ok(Some(job))
+    }
+}
+
+impl JobRequest {
+    /// Fixes `$now` to the time at which the request is accepted. From then on it is an ordinary parameter.
+    #[must_use]
+    pub fn with_now(mut self, now_ns: i64) -> Self {
+        match &mut self {
+            JobRequest::Run { job } => pin_now(job, now_ns),
+            JobRequest::Predict(predict) => pin_now(&mut predict.job, now_ns),
+        }
+        self
+    }
+
+    /// Returns whether this request is a resubmission of `earlier`.
+    ///
+    /// Differences that are due only to a newer release, such as newer rules for reading tables, are ignored.
+    pub fn is_resubmission_of(&self, earlier: &JobRequest) -> bool {
+        let mut normalized = self.clone();
+        for (table, old) in normalized.tables().zip(earlier.clone().tables()) {
+            if old.rules.is_first() && !table.rules.is_first() {
+                table.rules = old.rules;
+                table.csv.delimiter.get_or_insert(',');
+            }
+            // Older versions stored the view of a history without its specification.
+            if table.sql.as_deref().map(sheaf_job::history::without_spec) == old.sql.as_deref() {
+                table.sql.clone_from(&old.sql);
+            }
+        }
+        // Earlier releases stored an explicit `overwrite` as the default mode.
+        for (mode, old) in normalized.modes().into_iter().zip(earlier.clone().modes()) {
+            if old.is_default() && *mode == WriteMode::Overwrite {
+                *mode = *old;
+            }
+        }
+        normalized == *earlier
+    }
+
+    /// Returns the modes of all outputs.
+    fn modes(&mut self) -> Vec<&mut WriteMode> {
+        match self {
+            JobRequest::Run { job } => {
+                job.predict.iter_mut().map(|section| &mut section.mode).chain([&mut job.write.mode]).collect()
+            }
+            JobRequest::Predict(predict) => vec![&mut predict.mode],
+        }
+    }
+
+    /// Returns every table in the request.
+    fn tables(&mut self) -> impl Iterator<Item = &mut TableSpec> {
+        let job = match self {
+            JobRequest::Run { job } => job,
+            JobRequest::Predict(predict) => &mut predict.job,
+        };
+        let scored = job.predict.iter_mut().flat_map(|predict| &mut predict.tables);
+        job.tables.iter_mut().chain(scored)
+    }
+
+    /// Returns the job that defines the input.
+    pub fn job(&self) -> &Job {
+        match self {
+            JobRequest::Run { job } => job,
+            JobRequest::Predict(predict) => &predict.job,
+        }
+    }
+}
+
+/// Sets the parameter `now`, unless the job declares one of its own.
+pub fn pin_now(job: &mut Job, now_ns: i64) {
+    let text = chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true);
+    job.params.entry("now".to_owned()).or_insert(JobParam::Timestamp(text));
+}
+
+/// Merges `job` with the job that trained its model. Entries of `job` override the model's by name.
+///
+/// New tables are placed before the model's tables and new views after them, because a view can refer only to earlier
+/// entries.
+fn merge_with_model(job: &Job, model: &Job) -> Job {
+    let (mut new_tables, mut views) = (Vec::new(), Vec::new());
+    let mut tables = model.tables.clone();
+    for table in &job.tables {
+        match tables.iter_mut().find(|t| t.name == table.name) {
+            Some(old) => *old = old.replaced_by(table),
+            None if table.sql.is_some() => views.push(table.clone()),
+            None => new_tables.push(table.clone()),
+        }
+    }
+    let mut params = model.params.clone();
+    // Do not inherit `$now` from training.
+    params.remove("now");
+    params.extend(job.params.clone());
+    Job {
+        params,
+        tables: [new_tables, tables, views].concat(),
+        prepare: job.prepare.clone().or_else(|| model.prepare.clone()),
+        columns: merge_roles(&job.columns, &model.columns),
+        monitor: match (job.monitor.clone(), model.monitor.clone()) {
+            (Some(own), Some(model)) => Some(Box::new(own.with_fallback(*model))),
+            (own, model) => own.or(model),
+        },
+        shard_rows: job.shard_rows.or(model.shard_rows),
+        split: None,
+        features: Vec::new(),
+        train: None,
+        publish: None,
+        ..job.clone()
+    }
+}
+
+/// Returns whether a job has the model's `prepare` and no views other than the model's.
+fn same_sql(job: &Job, model: &Job) -> bool {
+    let is_the_models = |view: &TableSpec| model.tables.iter().any(|known| known.name == view.name && known.sql == view.sql);
+    job.prepare == model.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_the_models)
+}
+
+fn merge_roles(own: &ColumnRoles, model: &ColumnRoles) -> ColumnRoles {
+    let one = |own: &Option<String>, model: &Option<String>| own.clone().or_else(|| model.clone());
+    let several = |own: &Vec<String>, model: &Vec<String>| if own.is_empty() { model.clone() } else { own.clone() };
+    ColumnRoles {
+        target: one(&own.target, &model.target),
+        target_transform: model.target_transform,
+        positive: own.positive.clone().or_else(|| model.positive.clone()),
+        key: several(&own.key, &model.key),
+        time: one(&own.time, &model.time),
+        group: one(&own.group, &model.group),
+        query: one(&own.query, &model.query),
+        weight: one(&own.weight, &model.weight),
+        offset: one(&own.offset, &model.offset),
+        categorical: several(&own.categorical, &model.categorical),
+        ignore: several(&own.ignore, &model.ignore),
+    }
+}
+
+/// The name of the view of the prepared rows, which `predict.where` filters. No user table can have this name.
+const PREPARED_VIEW: &str = "prepared";
+
+/// Builds the prediction request for a job's `predict` section.
+///
+/// The caller must have validated that `where` is a single predicate, because it is inserted into SQL.
+pub fn predict_request_for_section(job: &Job, section: &PredictSection, model: ModelId) -> Result<PredictRequest, JobError> {
+    Ok(PredictRequest {
+        job: prediction_input_job(job, section)?,
+        watched: job.monitor.as_ref().map(|_| model.pinned_reference()),
+        model: model.sha256,
+        artifact: model.artifact,
+        reference: model.reference,
+        to: section.to.clone(),
+        mode: section.mode,
+        format: section.format,
+        keep: section.keep.clone(),
+        writer: Some(output_owner(job, "predict")),
+        details: section.details.clone(),
+    })
+}
+
+/// Returns the owner of the output of a job's section. Only the same section of a job with the same name may replace
+/// it.
+pub fn output_owner(job: &Job, section: &str) -> String {
+    format!("{section} of job {}", job.name)
+}
+
+/// Returns the job that prepares the rows for a `predict` section.
+///
+/// It applies the job's views and `prepare` query to the section's tables, and then the section's filter. It has no
+/// checks, split or training.
+fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
+    let mut scored = prepare_only(job);
+    for table in &section.tables {
+        let old = scored.tables.iter_mut().find(|t| t.name == table.name);
+        let old = old.ok_or_else(|| unknown_table_error(&format!("predict.tables.{}", table.name), &table.name, job))?;
+        *old = old.replaced_by(table);
+    }
+    if let Some(from) = &section.from
+        && scored.tables.iter().all(|t| t.name != *from)
+    {
+        return Err(unknown_table_error("predict.from", from, job));
+    }
+    if let (Some(input), None) = (&mut scored.scoring, &section.from) {
+        // A training job that names no other tables scores the rows that it has prepared.
+        let has_new_rows = job.model.is_some() || !section.tables.is_empty();
+        input.labels = if has_new_rows { LabelUse::Optional } else { LabelUse::Required };
+        input.keep.clone_from(&section.keep);
+        if section.filter.is_some() && has_new_rows {
+            // The predicate is applied on top of the model's query, so it is never mistaken for a filter on the label.
+            scored.prepare = Some(input.query.clone());
+            input.keep.extend(job.columns.target.clone());
+        }
+    }
+    let base = match (&section.from, &section.filter, scored.prepare.take()) {
+        (Some(from), _, _) => from.clone(),
+        (None, Some(_), Some(prepare)) => {
+            scored.tables.push(TableSpec::view(PREPARED_VIEW, prepare));
+            PREPARED_VIEW.to_owned()
+        }
+        (None, None, prepare) => {
+            scored.prepare = prepare;
+            return Ok(scored);
+        }
+        (None, Some(_), None) => scored.tables.last().map(|t| t.name.clone()).unwrap_or_default(),
+    };
+    let rows = format!("SELECT * FROM \"{base}\"");
+    scored.prepare = Some(match &section.filter {
+        Some(condition) => format!("{rows} WHERE (\n{condition}\n)"),
+        None => rows,
+    });
+    if let (Some(input), Some(_), Some(query)) = (&mut scored.scoring, &section.from, &scored.prepare) {
+        // The job chose these rows for scoring, so all of their filters stay.
+        (input.query, input.labels) = (query.clone(), LabelUse::Required);
+    }
+    Ok(scored)
+}
+
+/// Returns a copy of the job that only prepares rows.
+pub fn prepare_only(job: &Job) -> Job {
+    Job {
+        model: None,
+        checks: Vec::new(),
+        split: None,
+        features: Vec::new(),
+        train: None,
+        tune: None,
+        evaluate: EvaluateSpec::default(),
+        publish: None,
+        predict: None,
+        write: WriteSpec::default(),
+        // Each row is scored independently, so rows need not be grouped by ranking query.
+        columns: ColumnRoles { query: None, ..job.columns.clone() },
+        ..job.clone()
+    }
+}
+
+fn unknown_table_error(path: &str, name: &str, job: &Job) -> JobError {
+    let known: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
+    JobError::at(path, format!("unknown table `{name}`")).hint(format!("known tables: {}", known.join(", ")))
+}
+
+/// Maps an error from planning the input of a `predict` section to its position in the job file.
+pub fn locate_predict_error(section: &PredictSection, error: JobError) -> JobError {
+    // A path such as `prepare[3:14]` includes a line and column within the value at that path.
+    let (base_path, position) = match error.path.rsplit_once('[') {
+        Some((base_path, position)) if position.contains(':') => {
+            (base_path, position.strip_suffix(']').and_then(|at| at.split_once(':')))
+        }
+        _ => (error.path.as_str(), None),
+    };
+    let is_in_table = |name: &str| base_path == format!("tables.{name}") || base_path.starts_with(&format!("tables.{name}."));
+    let at = |path: &str, lines_before: usize| {
+        let line = |line: &str| line.parse::<usize>().ok()?.checked_sub(lines_before).filter(|line| *line > 0);
+        position.and_then(|(l, column)| Some(format!("{path}[{}:{column}]", line(l)?))).unwrap_or_else(|| path.to_owned())
+    };
+    // The job itself planned successfully, so the error is specific to the tables of `predict`.
+    let message = format!("with the tables of `predict`: {}", error.message);
+    let (path, message) = match base_path {
+        _ if section.tables.iter().any(|t| is_in_table(&t.name)) => (format!("predict.{}", error.path), error.message),
+        _ if is_in_table(PREPARED_VIEW) => (at("prepare", 0), message),
+        // `prediction_input_job` puts the predicate on the second line of the query.
+        "prepare" if section.filter.is_some() => (at("predict.where", 1), error.message),
+        "prepare" if section.from.is_some() => ("predict.from".to_owned(), error.message),
+        _ => (error.path, message),
+    };
+    JobError { path, message, hint: error.hint, kind: error.kind }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn resubmission_is_recognized_across_releases() {
+        let order = |text: &str| serde_json::from_str::<JobRequest>(text).unwrap();
+        let old = order(
+            r#"{"run": {"job": {"version": 1, "name": "j", "tables": [{"name": "rows", "path": "/t.csv",
+            "csv": {"delimiter": ",", "header": true, "null": null}}]}}}"#,
+        );
+        let mut new = old.clone();
+        new.tables().for_each(|table| *table = TableSpec::from_path("rows", "/t.csv"));
+        assert!(new != old && new.is_resubmission_of(&old) && old.is_resubmission_of(&old));
+        new.tables().for_each(|table| table.csv.delimiter = Some(';'));
+        assert!(!new.is_resubmission_of(&old));
+    }
+
+    fn job(more: serde_json::Value) -> Job {
+        let mut text = json!({"version": 1, "name": "j", "tables": [{"name": "rows", "path": "/old", "csv": {"delimiter": ";",
+            "header": true, "null": null}}, {"name": "both", "sql": "SELECT * FROM rows"}], "prepare": "SELECT * FROM both;"});
+        text.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        serde_json::from_value(text).unwrap()
+    }
+
+    fn section(text: serde_json::Value) -> PredictSection {
+        serde_json::from_value(text).unwrap()
+    }
+
+    #[test]
+    fn predict_section_replaces_tables_and_filters_rows() {
+        let plain =
+            prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "tables": [{"name": "rows", "path": "/new"}]})))
+                .unwrap();
+        assert_eq!((plain.tables[0].path.as_str(), plain.tables[0].csv.delimiter), ("/new", Some(';')));
+        assert_eq!(plain.prepare.as_deref(), Some("SELECT * FROM both;"));
+        let narrowed = prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "where": "a > 1 -- why"}))).unwrap();
+        assert_eq!(narrowed.tables[2], TableSpec::view("prepared", "SELECT * FROM both;"));
+        assert_eq!(narrowed.prepare.as_deref(), Some("SELECT * FROM \"prepared\" WHERE (\na > 1 -- why\n)"));
+        let from =
+            prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "from": "both", "where": "a > 1"}))).unwrap();
+        assert_eq!(from.prepare.as_deref(), Some("SELECT * FROM \"both\" WHERE (\na > 1\n)"));
+        let last =
+            prediction_input_job(&job(json!({"prepare": null})), &section(json!({"to": "/out", "where": "a > 1"}))).unwrap();
+        assert_eq!(last.prepare, from.prepare);
+        for wrong in [json!({"to": "/out", "from": "nothing"}), json!({"to": "/out", "tables": [{"name": "row", "path": "/x"}]})]
+        {
+            assert!(prediction_input_job(&job(json!({})), &section(wrong)).unwrap_err().message.starts_with("unknown table"));
+        }
+    }
+
+    #[test]
+    fn errors_point_into_the_section() {
+        let narrowed = section(json!({"to": "/out", "where": "a", "tables": [{"name": "rows", "path": "/new"}]}));
+        let error = |path: &str| locate_predict_error(&narrowed, JobError::at(path, "wrong"));
+        let at = |path: &str| error(path).path;
+        assert_eq!(error("tables.both.sql").message, "with the tables of `predict`: wrong");
+        assert_eq!(at("tables.rows"), "predict.tables.rows");
+        assert_eq!(at("tables.rows.csv"), "predict.tables.rows.csv");
+        assert_eq!(at("tables.both.sql"), "tables.both.sql");
+        assert_eq!((at("tables.prepared.sql").as_str(), at("prepare").as_str()), ("prepare", "predict.where"));
+        // Positions in the generated query are one line later than in the predicate.
+        assert_eq!(
+            (at("tables.prepared.sql[2:5]").as_str(), at("prepare[3:14]").as_str()),
+            ("prepare[2:5]", "predict.where[2:14]")
+        );
+        assert_eq!(
+            (at("prepare[1:15]").as_str(), at("tables.both.sql[1:2]").as_str()),
+            ("predict.where", "tables.both.sql[1:2]")
+        );
+    }
+
+    #[test]
+    fn a_job_overrides_its_model_by_name() {
+        let model = job(json!({"params": {"now": {"text": "then"}, "a": {"int": 1}}, "columns": {"target": "y", "key": ["id"]},
+            "train": {"algorithm": "linear_regression"}}));
+        let own = job(json!({"model": "m@1", "name": "own", "prepare": null, "params": {"a": {"int": 2}},
+            "columns": {"key": ["k"]}, "tables": [{"name": "rows", "path": "/new"}, {"name": "more", "path": "/more"},
+            {"name": "last", "sql": "SELECT 1"}]}));
+        let both = merge_with_model(&own, &model);
+        let names: Vec<_> = both.tables.iter().map(|t| (t.name.as_str(), t.path.as_str())).collect();
+        assert_eq!(names, [("more", "/more"), ("rows", "/new"), ("both", ""), ("last", "")]);
+        assert_eq!((both.name.as_str(), both.prepare.as_deref()), ("own", Some("SELECT * FROM both;")));
+        assert_eq!(both.params, [("a".to_owned(), JobParam::Int(2))].into());
+        assert_eq!((both.columns.target.as_deref(), both.columns.key), (Some("y"), vec!["k".to_owned()]));
+        assert_eq!(both.train, None);
+    }
+}

@@ -1,0 +1,91 @@
+//! Named JSON files in a store, with retries for transient errors.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{ObjectEntry, StoreRegistry};
+
+use crate::error::ExecutionError;
+use crate::retry;
+
+/// Reads and writes the files under one store location. It is cheap to clone.
+#[derive(Clone)]
+pub struct JsonStore {
+    /// The object store clients.
+    pub stores: StoreRegistry,
+    /// The base location of the store.
+    pub base: String,
+}
+
+impl JsonStore {
+    /// Returns the full location of the file `name`.
+    pub fn location(&self, name: &str) -> String {
+        join(&self.base, name)
+    }
+
+    /// Reads and parses a JSON file. Returns `None` if it does not exist.
+    pub async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ExecutionError> {
+        let Some(bytes) = self.read_bytes(name).await? else { return Ok(None) };
+        serde_json::from_slice(&bytes)
+            .map(Some)
+            .map_err(|e| ExecutionError::internal(format!("failed to parse {}: {e}", self.location(name))))
+    }
+
+    /// Reads the raw bytes of a file. Returns `None` if it does not exist.
+    pub async fn read_bytes(&self, name: &str) -> Result<Option<Bytes>, ExecutionError> {
+        let location = self.location(name);
+        match retry::with_store_retries(|| self.stores.get(&location)).await {
+            Err(DataError::NotFound { .. }) => Ok(None),
+            read => Ok(Some(read?)),
+        }
+    }
+
+    /// Writes a JSON file atomically, replacing any existing file.
+    pub async fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), ExecutionError> {
+        self.write_bytes(name, to_bytes(value)?).await
+    }
+
+    /// Writes raw bytes atomically, replacing any existing file.
+    pub async fn write_bytes(&self, name: &str, bytes: Bytes) -> Result<(), ExecutionError> {
+        let location = self.location(name);
+        Ok(retry::with_store_retries(|| self.stores.put_atomic(&location, bytes.clone())).await?)
+    }
+
+    /// Writes a JSON file unless it exists, and returns whether it was written.
+    pub async fn create<T: Serialize>(&self, name: &str, value: &T) -> Result<bool, ExecutionError> {
+        let (location, bytes) = (self.location(name), to_bytes(value)?);
+        Ok(retry::with_store_retries(|| self.stores.put_if_absent(&location, bytes.clone())).await?)
+    }
+
+    /// Removes a file if it exists.
+    pub async fn remove(&self, name: &str) -> Result<(), ExecutionError> {
+        let location = self.location(name);
+        Ok(retry::with_store_retries(|| self.stores.delete(&location)).await?)
+    }
+
+    /// Lists the files under a directory.
+    pub async fn list(&self, directory: &str) -> Result<Vec<ObjectEntry>, ExecutionError> {
+        let location = self.location(directory);
+        Ok(retry::with_store_retries(|| self.stores.list_entries(&location)).await?)
+    }
+
+    /// Returns the numbers of the files named like `PREFIX000001.json` in a directory, in ascending order.
+    pub async fn list_numbers(&self, directory: &str, prefix: &str) -> Result<Vec<u32>, ExecutionError> {
+        let number = |file: &ObjectEntry| file.name.strip_prefix(prefix)?.strip_suffix(".json")?.parse().ok();
+        let mut numbers: Vec<u32> = self.list(directory).await?.iter().filter_map(number).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+}
+
+fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, ExecutionError> {
+    serde_json::to_vec_pretty(value)
+        .map(Bytes::from)
+        .map_err(|e| ExecutionError::internal(format!("failed to serialize a record: {e}")))
+}
+
+/// Joins a base location and a relative path.
+pub fn join(base: &str, relative: &str) -> String {
+    format!("{}/{relative}", base.trim_end_matches('/'))
+}

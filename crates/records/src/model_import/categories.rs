@@ -1,0 +1,93 @@
+//! The categories of a column, and the mapping from a library's category codes to the category indices (slots) of a
+//! feature.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use sheaf_job::features::{FeatureType, canonical_float};
+
+use super::columns::{ImportedFeature, PreprocessingStep};
+
+/// The number of unnamed codes that one model may list without gaps. Beyond it, only the codes in splits are listed,
+/// so that one large code does not make a small model large. Five-digit postal codes are below it.
+pub const DENSE_CODES: usize = 1 << 17;
+
+/// The categories of a column in the order of their codes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CategoryList {
+    /// The canonical text of each category.
+    pub names: Vec<String>,
+    /// The type that the column is read as.
+    pub data_type: FeatureType,
+    /// The code of each name, ascending, if it is not the name's position.
+    sparse_codes: Option<Vec<u32>>,
+}
+
+impl CategoryList {
+    /// Creates a list from the canonical texts of values of one type.
+    pub fn new(names: Vec<String>, data_type: FeatureType) -> Self {
+        Self { names, data_type, sparse_codes: None }
+    }
+
+    /// Creates a list from JSON values, whose kind gives the type of the column.
+    pub fn from_json(values: &[Value]) -> Self {
+        let data_type = if values.iter().all(Value::is_string) {
+            FeatureType::Text
+        } else if values.iter().all(Value::is_boolean) {
+            FeatureType::Bool
+        } else if values.iter().all(Value::is_i64) {
+            FeatureType::Int(64)
+        } else if values.iter().all(Value::is_u64) {
+            FeatureType::UInt(64)
+        } else if values.iter().all(Value::is_number) {
+            FeatureType::Float64
+        } else {
+            FeatureType::Text
+        };
+        Self::new(values.iter().map(canonical_text).collect(), data_type)
+    }
+
+    /// Creates the list of a column that holds the codes themselves. `spare` is what remains of [`DENSE_CODES`].
+    pub fn from_codes(used: &BTreeSet<u32>, spare: &mut usize) -> Self {
+        let count = used.last().map_or(0, |last| *last as usize + 1);
+        if count <= *spare {
+            *spare -= count;
+            return Self::new((0..count).map(|code| code.to_string()).collect(), FeatureType::Int(64));
+        }
+        let names = used.iter().map(u32::to_string).collect();
+        Self { names, data_type: FeatureType::Int(64), sparse_codes: Some(used.iter().copied().collect()) }
+    }
+
+    /// Returns the slot of a code, unless no row can have that code.
+    pub fn slot(&self, code: u32) -> Option<u32> {
+        match &self.sparse_codes {
+            Some(codes) => codes.binary_search(&code).ok().map(|slot| slot as u32),
+            None => ((code as usize) < self.names.len()).then_some(code),
+        }
+    }
+
+    /// Returns a feature with one slot for each category.
+    pub fn slot_column(&self, input: String) -> ImportedFeature {
+        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::Slots(self.names.clone()))
+    }
+
+    /// Returns a numeric feature that holds the code of each category. Other categories become missing values.
+    pub fn code_column(&self, input: String) -> ImportedFeature {
+        let numbers = self.names.iter().enumerate().map(|(code, name)| (name.clone(), code as f64)).collect();
+        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::Table {
+            numbers,
+            unseen: None,
+            missing: None,
+            strict: false,
+        })
+    }
+}
+
+/// Returns the text that scoring compares a value by.
+pub fn canonical_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Number(number) if number.is_f64() => number.as_f64().map_or_else(|| number.to_string(), canonical_float),
+        other => other.to_string(),
+    }
+}

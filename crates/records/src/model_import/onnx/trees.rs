@@ -1,0 +1,161 @@
+//! Imports tree ensembles from the `ai.onnx.ml` operators `TreeEnsembleRegressor` and `TreeEnsembleClassifier`.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+
+use sheaf_learn::trees::objective::LinkFunction;
+
+use crate::model_import::ImportError;
+use crate::model_import::budget::MemoryBudget;
+use crate::model_import::columns::ImportedFeature;
+use crate::model_import::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
+use crate::model_import::validation::check_output_count;
+use crate::onnx::proto::NodeProto;
+
+use super::attributes::NodeAttributes;
+use super::{ModelParameters, SymbolicScores, SymbolicValue, unsupported_operator, width_mismatch};
+
+/// The approximate size of a node of an imported tree.
+const NODE_BYTES: usize = 64;
+
+/// Returns an attribute that is a list of integers, and checks that it has `length` entries.
+fn ints_of_length<'a>(attributes: &'a NodeAttributes<'_>, name: &str, length: usize) -> Result<&'a [i64], ImportError> {
+    let values = attributes.ints(name);
+    if values.len() == length {
+        Ok(values)
+    } else {
+        Err(ImportError::corrupt(format!("`{name}` has {} entries, expected {length}", values.len())))
+    }
+}
+
+/// Reads a tree ensemble node and returns its outputs.
+pub fn read_tree_ensemble(
+    node: &NodeProto,
+    attributes: &NodeAttributes<'_>,
+    columns: &Rc<[ImportedFeature]>,
+    budget: &mut MemoryBudget,
+) -> Result<Vec<SymbolicValue>, ImportError> {
+    let is_classifier = node.op_type == "TreeEnsembleClassifier";
+    let kind = if is_classifier { "class" } else { "target" };
+    let classes = attributes.labels("classlabels_strings", "classlabels_int64s");
+    let (thresholds, single) = attributes.numbers("nodes_values")?;
+    let modes = attributes.strings("nodes_modes");
+    let count = modes.len();
+    let (ids, tree_ids) =
+        (ints_of_length(attributes, "nodes_nodeids", count)?, ints_of_length(attributes, "nodes_treeids", count)?);
+    let (features, true_children) =
+        (ints_of_length(attributes, "nodes_featureids", count)?, ints_of_length(attributes, "nodes_truenodeids", count)?);
+    let false_children = ints_of_length(attributes, "nodes_falsenodeids", count)?;
+    let missing = attributes.ints("nodes_missing_value_tracks_true");
+    let hits = attributes.numbers("nodes_hitrates")?.0;
+    let (weights, _) = attributes.numbers(&format!("{kind}_weights"))?;
+    let leaf_trees = ints_of_length(attributes, &format!("{kind}_treeids"), weights.len())?;
+    let leaf_nodes = ints_of_length(attributes, &format!("{kind}_nodeids"), weights.len())?;
+    let leaf_outputs = ints_of_length(attributes, &format!("{kind}_ids"), weights.len())?;
+    if thresholds.len() != count {
+        return Err(ImportError::corrupt("the length of `nodes_values` does not match the number of nodes"));
+    }
+    // A binary classifier has the scores of one class or of both. With both, only the second class is needed.
+    let is_binary = is_classifier && classes.len() == 2;
+    let has_both_classes = is_binary && leaf_outputs.contains(&0) && leaf_outputs.contains(&1);
+    let outputs = if is_binary {
+        1
+    } else if is_classifier {
+        classes.len()
+    } else {
+        attributes.int("n_targets", 1) as usize
+    };
+    check_output_count(outputs)?;
+    let link = match attributes.string("post_transform").as_str() {
+        "" | "NONE" if is_binary => LinkFunction::Probability,
+        "" | "NONE" => LinkFunction::Identity,
+        "LOGISTIC" => LinkFunction::Logistic,
+        "SOFTMAX" if !is_binary => LinkFunction::Softmax,
+        _ => return Err(unsupported_operator(node, "has an unsupported `post_transform`")),
+    };
+    let mut values: HashMap<(i64, i64, usize), f64> = HashMap::new();
+    let mut outputs_of_tree: HashMap<i64, BTreeSet<usize>> = HashMap::new();
+    for (i, weight) in weights.iter().enumerate() {
+        let output = match (is_binary, leaf_outputs[i]) {
+            (true, 0) if has_both_classes => continue,
+            (true, _) => 0,
+            (false, output) => output as usize,
+        };
+        outputs_of_tree.entry(leaf_trees[i]).or_default().insert(output);
+        *values.entry((leaf_trees[i], leaf_nodes[i], output)).or_default() += weight;
+    }
+    let mut node_positions: HashMap<(i64, i64), usize> = HashMap::with_capacity(count);
+    let mut roots: BTreeMap<i64, (usize, usize)> = BTreeMap::new();
+    for (at, (id, tree_id)) in ids.iter().zip(tree_ids).enumerate() {
+        node_positions.insert((*tree_id, *id), at);
+        // The first node of a tree is its root.
+        roots.entry(*tree_id).or_insert((at, 0)).1 += 1;
+    }
+    let average = match attributes.string("aggregate_function").as_str() {
+        "" | "SUM" => 1.0,
+        "AVERAGE" => 1.0 / roots.len().max(1) as f64,
+        _ => return Err(unsupported_operator(node, "aggregates its trees with MIN or MAX, which is not supported")),
+    };
+    let mut trees = Vec::new();
+    for (tree_id, (root, nodes)) in &roots {
+        let child = |id: i64| {
+            node_positions.get(&(*tree_id, id)).copied().ok_or_else(|| ImportError::corrupt(format!("a tree has no node {id}")))
+        };
+        // A tree of a forest adds to all classes, and a boosted tree to one.
+        for output in outputs_of_tree.remove(tree_id).unwrap_or_default() {
+            budget.reserve(*nodes, NODE_BYTES)?;
+            let read_node = |at: usize| {
+                let cover = hits.get(at).copied().unwrap_or(0.0);
+                let (yes, no) = (|| child(true_children[at]), || child(false_children[at]));
+                // Normalize the comparison to `x <= bound`, and note whether that leads to the true child.
+                let threshold = thresholds[at];
+                let below = if single { f64::from((threshold as f32).next_down()) } else { threshold.next_down() };
+                let (bound, left_is_true) = match modes[at].as_str() {
+                    "LEAF" => {
+                        let value = values.get(&(*tree_id, ids[at], output)).copied().unwrap_or(0.0) * average;
+                        return Ok(ImportedNode::Leaf { value, cover, rows: 0 });
+                    }
+                    "BRANCH_LEQ" => (threshold, true),
+                    "BRANCH_LT" => (below, true),
+                    "BRANCH_GT" => (threshold, false),
+                    "BRANCH_GTE" => (below, false),
+                    _ => {
+                        return Err(unsupported_operator(
+                            node,
+                            "has equality splits, which are not supported; import the library's native model file, which \
+                             lists the categories",
+                        ));
+                    }
+                };
+                let missing_yes = missing.get(at) == Some(&1);
+                let (left, right) = if left_is_true { (yes()?, no()?) } else { (no()?, yes()?) };
+                let feature = u32::try_from(features[at]).ok().filter(|feature| (*feature as usize) < columns.len());
+                let feature =
+                    feature.ok_or_else(|| width_mismatch(format!("a tree splits on feature {}", features[at]), columns.len()))?;
+                let rule = ImportedSplitRule::AtMost(bound);
+                Ok(ImportedNode::Split(ImportedSplit {
+                    feature,
+                    rule,
+                    missing_left: missing_yes == left_is_true,
+                    left,
+                    right,
+                    gain: 0.0,
+                    cover,
+                }))
+            };
+            trees.push((output, nodes::build_tree(*root, *nodes, read_node)?));
+        }
+    }
+    let mut base = attributes.numbers("base_values")?.0;
+    if base.len() != outputs {
+        base = vec![base.last().copied().unwrap_or(0.0); outputs];
+    }
+    let part = ModelParameters::Trees { base, trees: nodes::interleave_outputs(trees, outputs)?.into(), single };
+    let scores = SymbolicValue::Scores(Box::new(SymbolicScores {
+        columns: Rc::clone(columns),
+        parameters: part,
+        link,
+        classes: classes.into(),
+    }));
+    Ok(if is_classifier { vec![SymbolicValue::Auxiliary, scores] } else { vec![scores] })
+}

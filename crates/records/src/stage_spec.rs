@@ -1,0 +1,125 @@
+//! Stage specifications, which workers fetch by content hash, and the encoding and merging of task outputs.
+
+mod paging;
+
+use serde::{Deserialize, Serialize};
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::output_rows::OutputRows;
+use sheaf_dataflow::view::EncodingSpec;
+use sheaf_learn::algorithm::MergeablePartial as _;
+use sheaf_learn::drift::DriftCounts;
+use sheaf_learn::program::{ProgramSpec, decode, encode};
+
+pub use self::paging::StageSpecWriter;
+use crate::error::ExecutionError;
+
+/// The computation that a stage performs.
+///
+/// A leaf of the stage's reduction tree is a shard for `Steps`, and a task for the other variants.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StageSpecification {
+    /// Counts the rows that pass the filters. There is one task per load unit, and its output is the count.
+    Count {
+        /// The input rows.
+        dataset: Dataset,
+    },
+    /// Writes the prepared rows as canonical shards. There is one task, and its output is the new dataset.
+    Materialise {
+        /// The input rows.
+        dataset: Dataset,
+        /// The output directory.
+        area: String,
+    },
+    /// Runs the steps of a distributed algorithm over encoded shards.
+    Steps {
+        /// The input rows.
+        dataset: Dataset,
+        /// The encoding of the rows.
+        view: Box<EncodingSpec>,
+        /// The algorithm.
+        program: ProgramSpec,
+    },
+    /// Checks timestamp columns before they are written.
+    ///
+    /// There is one task per chunk of shards, and its output is whether the values can be represented in microseconds.
+    Times {
+        /// The input rows.
+        dataset: Dataset,
+        /// The timestamp columns.
+        columns: Vec<String>,
+        /// The first shard of each chunk, followed by the total number of shards.
+        chunks: Vec<u32>,
+    },
+    /// Transforms shards and writes them as Parquet. There is one task per chunk of shards, and its output lists the
+    /// written files.
+    Write {
+        /// The input rows.
+        dataset: Dataset,
+        /// The transformation that produces the output rows.
+        rows: OutputRows,
+        /// The first shard of each chunk, followed by the total number of shards.
+        chunks: Vec<u32>,
+        /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
+        to: Option<String>,
+    },
+    /// Wraps another variant whose table has so many files that the file list is stored in separate pages.
+    Paged {
+        /// The wrapped specification. Its dataset has neither files nor units, and its `origin` is the fingerprint of
+        /// the complete dataset.
+        work: Box<StageSpecification>,
+        /// The hash of the [`sheaf_dataflow::pages::PageIndex`].
+        index: String,
+    },
+}
+
+impl StageSpecification {
+    /// Describes where the rows of a reduction tree leaf come from, for messages. Returns an empty string if that is
+    /// unknown.
+    pub fn describe_source(&self, leaf: u32) -> String {
+        match self {
+            StageSpecification::Count { dataset } => dataset.describe_unit(leaf).unwrap_or_default(),
+            StageSpecification::Materialise { dataset, .. } => format!("all rows of table {}", dataset.table),
+            StageSpecification::Steps { dataset, .. } => dataset.describe_shard(leaf),
+            StageSpecification::Paged { .. } => String::new(),
+            StageSpecification::Write { dataset, chunks, .. } | StageSpecification::Times { dataset, chunks, .. } => {
+                let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));
+                chunk.map_or_else(String::new, |(first, end)| {
+                    format!("shards {first}..{end}, from {}", dataset.describe_shard(*first))
+                })
+            }
+        }
+    }
+}
+
+/// The output of one task.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TaskOutput {
+    /// Index of the task.
+    pub task: u32,
+    /// The output as JSON.
+    pub output: String,
+    /// The monitoring statistics of the rows. After a merge, the first task holds the statistics of all tasks.
+    pub tally: Option<DriftCounts>,
+}
+
+/// Encodes task outputs as a partial result.
+pub fn encode_outputs(outputs: &[TaskOutput]) -> Vec<u8> {
+    encode(&outputs)
+}
+
+/// Decodes the task outputs in a partial result, in task order.
+pub fn decode_outputs(bytes: &[u8]) -> Result<Vec<TaskOutput>, ExecutionError> {
+    Ok(decode("task outputs", bytes)?)
+}
+
+/// Merges the outputs of two adjacent ranges of tasks.
+pub fn merge_outputs(left: &[u8], right: &[u8]) -> Result<Vec<u8>, ExecutionError> {
+    let mut all = decode_outputs(left)?;
+    let mut more = decode_outputs(right)?;
+    if let (Some(left), Some(right)) = (all.first_mut(), more.first_mut()) {
+        left.tally.merge(right.tally.take());
+    }
+    all.extend(more);
+    Ok(encode_outputs(&all))
+}

@@ -1,0 +1,111 @@
+//! Stores stage specifications, with paging of large file lists.
+//!
+//! The file list of a large table is stored once per job, in pages that all of its stages share. Pages are ordinary
+//! documents. Like stage specifications, they are retained while the job that wrote them runs, and are garbage
+//! collected afterward.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::pages::PageIndex;
+use tokio::sync::Mutex;
+
+use super::StageSpecification;
+use crate::canonical::hash_bytes;
+use crate::documents::DocumentStore;
+use crate::error::ExecutionError;
+
+/// The number of pages that are written at once.
+const CONCURRENT_PAGES: usize = 16;
+
+/// Writes the stage specifications of one job.
+#[derive(Default)]
+pub struct StageSpecWriter(Mutex<WrittenPages>);
+
+#[derive(Default)]
+struct WrittenPages {
+    /// The pages and indexes that this job has written.
+    hashes: HashSet<String>,
+    /// The dataset of the latest stage, which the next one usually reads too.
+    latest: Option<PagedDataset>,
+}
+
+struct PagedDataset {
+    dataset: Dataset,
+    fingerprint: String,
+    /// The hash of its [`PageIndex`].
+    index: String,
+}
+
+impl StageSpecWriter {
+    /// Stores the document that workers fetch for a stage, and returns its hash.
+    pub async fn put(&self, documents: &DocumentStore, spec: &StageSpecification) -> Result<String, ExecutionError> {
+        let mut spec = spec.clone();
+        let Some(dataset) = spec.find_dataset() else { return documents.put(&spec).await };
+        let Some(index) = PageIndex::plan(dataset) else { return documents.put(&spec).await };
+        let mut written = self.0.lock().await;
+        let paged = match written.latest.take().filter(|latest| latest.dataset == *dataset) {
+            Some(latest) => latest,
+            None => written.write(documents, dataset, index).await?,
+        };
+        // A worker cannot compute the fingerprint without the files.
+        (dataset.files, dataset.units, dataset.origin) = (Vec::new(), Vec::new(), Some(paged.fingerprint.clone()));
+        let index = paged.index.clone();
+        written.latest = Some(paged);
+        drop(written);
+        documents.put(&StageSpecification::Paged { work: Box::new(spec), index }).await
+    }
+}
+
+impl WrittenPages {
+    /// Writes those pages of a dataset that this job has not written, and then its index.
+    async fn write(
+        &mut self,
+        documents: &DocumentStore,
+        dataset: &Dataset,
+        mut index: PageIndex,
+    ) -> Result<PagedDataset, ExecutionError> {
+        let pages = dataset.files.chunks(index.page_files).map(encode).collect::<Result<Vec<_>, _>>()?;
+        index.pages = pages.iter().map(|(hash, _)| hash.clone()).collect();
+        let (hash, bytes) = encode(&index)?;
+        self.put_new(documents, pages).await?;
+        self.put_new(documents, vec![(hash.clone(), bytes)]).await?;
+        Ok(PagedDataset { dataset: dataset.clone(), fingerprint: dataset.fingerprint(), index: hash })
+    }
+
+    async fn put_new(&mut self, documents: &DocumentStore, encoded: Vec<(String, Bytes)>) -> Result<(), ExecutionError> {
+        let mut puts = Vec::new();
+        for (hash, bytes) in encoded.into_iter().filter(|(hash, _)| !self.hashes.contains(hash)) {
+            puts.push(async move { documents.put_bytes(&hash, bytes).await.map(|()| hash) });
+        }
+        let mut puts = futures::stream::iter(puts).buffer_unordered(CONCURRENT_PAGES).boxed();
+        while let Some(hash) = puts.try_next().await? {
+            self.hashes.insert(hash);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the content hash and the bytes of a document.
+fn encode<T: Serialize + ?Sized>(value: &T) -> Result<(String, Bytes), ExecutionError> {
+    let bytes = Bytes::from(
+        serde_json::to_vec(value).map_err(|e| ExecutionError::internal(format!("failed to serialize a file list: {e}")))?,
+    );
+    Ok((hash_bytes(&bytes), bytes))
+}
+
+impl StageSpecification {
+    fn find_dataset(&mut self) -> Option<&mut Dataset> {
+        match self {
+            StageSpecification::Count { dataset }
+            | StageSpecification::Materialise { dataset, .. }
+            | StageSpecification::Steps { dataset, .. }
+            | StageSpecification::Times { dataset, .. }
+            | StageSpecification::Write { dataset, .. } => Some(dataset),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Authentication middleware: a tower layer that identifies the caller and checks the access control table.
+//!
+//! It wraps every gRPC service. The wrapped service finds an [`AuthenticatedPeer`] in the request's extensions.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::task::{Context, Poll};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, http};
+use tower::{Layer, Service};
+use tracing::warn;
+
+use super::table::{MethodAccess, find_access};
+use super::{AuthenticatedPeer, LogDecision, LogRateLimiter};
+use crate::role::PeerRole;
+use crate::secret::ClusterSecret;
+
+/// The way in which a server authenticates its callers.
+#[derive(Debug, Clone)]
+pub enum AuthMethod {
+    /// A bearer secret, for a cluster on loopback: either the cluster secret or the secret of one role.
+    Secret(Arc<AcceptedSecrets>),
+    /// The client certificate of the TLS connection.
+    Certificate,
+}
+
+/// The cluster secret and the per-role secrets derived from it.
+#[derive(Debug)]
+pub struct AcceptedSecrets {
+    cluster: ClusterSecret,
+    roles: Vec<(PeerRole, ClusterSecret)>,
+}
+
+impl AuthMethod {
+    /// Accepts `secret` for all roles, and each secret derived from it for its own role.
+    pub fn secret(secret: &ClusterSecret) -> Self {
+        let roles = PeerRole::ALL.iter().map(|role| (*role, secret.for_role(*role))).collect();
+        Self::Secret(Arc::new(AcceptedSecrets { cluster: secret.clone(), roles }))
+    }
+}
+
+/// Information that the listener attaches to every request of a connection.
+#[derive(Debug, Clone)]
+pub struct ConnectionOrigin {
+    /// The peer named in the client certificate, if one was presented.
+    pub peer: Option<AuthenticatedPeer>,
+    /// The remote address, for logging.
+    pub address: String,
+    /// The expiry time of the connection.
+    pub validity: ConnectionExpiry,
+}
+
+/// The expiry time of a connection, which is that of the peer's certificate.
+///
+/// Renewing the certificate over the connection extends it, so that running work is not interrupted.
+#[derive(Debug, Clone)]
+pub struct ConnectionExpiry(Arc<AtomicI64>);
+
+impl ConnectionExpiry {
+    /// Creates an expiry time that is never reached, for connections without TLS.
+    pub fn never() -> Self {
+        Self::until(i64::MAX)
+    }
+
+    /// Expires at the given Unix time in seconds.
+    pub fn until(seconds: i64) -> Self {
+        Self(Arc::new(AtomicI64::new(seconds)))
+    }
+
+    /// Extends the expiry to the given Unix time. It is never shortened.
+    pub fn extend(&self, seconds: i64) {
+        self.0.fetch_max(seconds, Ordering::Relaxed);
+    }
+
+    /// Returns whether the connection has expired.
+    pub fn is_expired(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64);
+        now > self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// A tower layer that wraps a service in an [`AuthMiddleware`].
+#[derive(Debug, Clone)]
+pub struct AuthLayer {
+    method: AuthMethod,
+    log_limiter: Arc<LogRateLimiter>,
+}
+
+impl AuthLayer {
+    /// Creates the layer for one server.
+    pub fn new(auth: AuthMethod) -> Self {
+        Self { method: auth, log_limiter: Arc::default() }
+    }
+}
+
+impl<S> Layer<S> for AuthLayer {
+    type Service = AuthMiddleware<S>;
+
+    fn layer(&self, inner: S) -> AuthMiddleware<S> {
+        AuthMiddleware { layer: self.clone(), inner }
+    }
+}
+
+/// Rejects calls that the access control table does not allow.
+#[derive(Debug, Clone)]
+pub struct AuthMiddleware<S> {
+    layer: AuthLayer,
+    inner: S,
+}
+
+impl<S> Service<http::Request<Body>> for AuthMiddleware<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<http::Response<Body>, Infallible>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        match authorize(&self.layer.method, &request) {
+            Ok(peer) => {
+                // No service needs the secret. Remove it so that none can leak it.
+                request.headers_mut().remove(http::header::AUTHORIZATION);
+                if let Some(peer) = peer {
+                    request.extensions_mut().insert(peer);
+                }
+                Box::pin(self.inner.call(request))
+            }
+            Err(status) => {
+                let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |o| o.address.as_str());
+                let (method, reason) = (request.uri().path(), status.message());
+                match self.layer.log_limiter.record_event() {
+                    LogDecision::Log => warn!(method, from, reason, "call rejected"),
+                    LogDecision::LogLast => {
+                        warn!(method, from, reason, "call rejected; further rejections are not logged for a few seconds")
+                    }
+                    LogDecision::Suppress => {}
+                }
+                Box::pin(std::future::ready(Ok(status.into_http())))
+            }
+        }
+    }
+}
+
+/// Authenticates the caller and checks that it may call the method. Returns `None` for an anonymous call to an open
+/// method.
+fn authorize(auth: &AuthMethod, request: &http::Request<Body>) -> Result<Option<AuthenticatedPeer>, Status> {
+    let peer = authenticate(auth, request);
+    let access = find_access(request.uri().path());
+    match (access, peer) {
+        (Some(MethodAccess::Open), peer) => Ok(peer),
+        (_, None) => Err(Status::unauthenticated(match auth {
+            AuthMethod::Secret(_) => "this cluster's secret is missing or wrong",
+            AuthMethod::Certificate => {
+                "this call needs a client certificate of the cluster's authority; give --tls-cert, --tls-key and --tls-ca"
+            }
+        })),
+        (Some(MethodAccess::Roles(roles)), Some(peer)) if peer.roles.iter().any(|role| roles.contains(role)) => Ok(Some(peer)),
+        (access, Some(peer)) => Err(Status::permission_denied(describe_denial(&peer, access, request.uri().path()))),
+    }
+}
+
+fn describe_denial(peer: &AuthenticatedPeer, access: Option<MethodAccess>, path: &str) -> String {
+    let names = |roles: &[PeerRole]| roles.iter().map(|r| r.name()).collect::<Vec<_>>().join(", ");
+    match access {
+        Some(MethodAccess::Roles(roles)) => {
+            let given = if peer.roles.is_empty() { "none".to_owned() } else { names(peer.roles) };
+            format!("{path} is for the role {}, but `{}` has {given}", names(roles), peer.name)
+        }
+        Some(MethodAccess::Open) | None => format!("{path} is not an allowed method"),
+    }
+}
+
+/// Returns the caller's identity, or `None` if it presented no valid credentials.
+fn authenticate(auth: &AuthMethod, request: &http::Request<Body>) -> Option<AuthenticatedPeer> {
+    match auth {
+        AuthMethod::Certificate => request.extensions().get::<ConnectionOrigin>()?.peer.clone(),
+        AuthMethod::Secret(secrets) => {
+            let given = request.headers().get(http::header::AUTHORIZATION)?.as_bytes();
+            // Compare against every secret, so that the timing does not reveal which one matched.
+            let all = secrets.cluster.matches(given).then_some(PeerRole::ALL);
+            let role = secrets.roles.iter().fold(None, |found, (role, secret)| {
+                let matches = secret.matches(given);
+                found.or(matches.then(|| role.as_slice()))
+            });
+            Some(AuthenticatedPeer { name: "local".to_owned(), roles: all.or(role)? })
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+    use tonic::Code;
+
+    fn check(
+        auth: &AuthMethod,
+        path: &str,
+        secret: Option<&ClusterSecret>,
+        peer: Option<AuthenticatedPeer>,
+    ) -> Result<Option<AuthenticatedPeer>, Code> {
+        let mut request = http::Request::builder().uri(format!("http://h{path}")).body(Body::empty()).unwrap();
+        if let Some(secret) = secret {
+            let header = secret.header().unwrap();
+            let value = http::HeaderValue::from_bytes(header.as_encoded_bytes()).unwrap();
+            request.headers_mut().insert(http::header::AUTHORIZATION, value);
+        }
+        request.extensions_mut().insert(ConnectionOrigin {
+            peer,
+            address: "here".to_owned(),
+            validity: ConnectionExpiry::never(),
+        });
+        authorize(auth, &request).map_err(|status| status.code())
+    }
+
+    fn peer(roles: &'static [PeerRole]) -> Option<AuthenticatedPeer> {
+        Some(AuthenticatedPeer { name: "p".to_owned(), roles })
+    }
+
+    const SUBMIT: &str = "/sheaf.v1.JobService/SubmitJob";
+    const JOIN: &str = "/sheaf.v1.WorkerService/JoinCluster";
+    const ENROLL: &str = "/sheaf.v1.NodeService/EnrollNode";
+
+    #[test]
+    fn certificate_grants_only_the_methods_of_its_role() {
+        let auth = AuthMethod::Certificate;
+        let client = peer(PeerRole::Client.as_slice());
+        assert_eq!(check(&auth, SUBMIT, None, client.clone()), Ok(client.clone()));
+        assert_eq!(check(&auth, JOIN, None, client.clone()), Err(Code::PermissionDenied));
+        assert_eq!(check(&auth, "/sheaf.v1.JobService/DropAll", None, client), Err(Code::PermissionDenied));
+        assert_eq!(check(&auth, SUBMIT, None, peer(PeerRole::Worker.as_slice())), Err(Code::PermissionDenied));
+        assert_eq!(check(&auth, SUBMIT, None, peer(&[])), Err(Code::PermissionDenied));
+        assert_eq!(check(&auth, SUBMIT, None, None), Err(Code::Unauthenticated));
+        assert_eq!(check(&auth, "/x.Y/Z", None, None), Err(Code::Unauthenticated));
+        assert_eq!(check(&auth, ENROLL, None, None), Ok(None));
+        // A secret is not accepted in place of a certificate.
+        assert_eq!(check(&auth, SUBMIT, Some(&ClusterSecret::from_text("s")), None), Err(Code::Unauthenticated));
+    }
+
+    #[test]
+    fn cluster_secret_grants_all_roles_and_role_secret_grants_one() {
+        let secret = ClusterSecret::generate().unwrap();
+        let auth = AuthMethod::secret(&secret);
+        for path in [SUBMIT, JOIN] {
+            assert!(check(&auth, path, Some(&secret), None).is_ok());
+            assert_eq!(check(&auth, path, None, peer(PeerRole::ALL)), Err(Code::Unauthenticated), "no certificates here");
+            assert_eq!(check(&auth, path, Some(&ClusterSecret::from_text("x")), None), Err(Code::Unauthenticated));
+        }
+        assert!(check(&auth, JOIN, Some(&secret.for_role(PeerRole::Worker)), None).is_ok());
+        assert_eq!(check(&auth, SUBMIT, Some(&secret.for_role(PeerRole::Worker)), None), Err(Code::PermissionDenied));
+        assert!(check(&auth, SUBMIT, Some(&secret.for_role(PeerRole::Client)), None).is_ok());
+        assert_eq!(check(&auth, JOIN, Some(&secret.for_role(PeerRole::Client)), None), Err(Code::PermissionDenied));
+        assert_eq!(check(&auth, "/x.Y/Z", Some(&secret), None), Err(Code::PermissionDenied));
+    }
+}

@@ -1,0 +1,133 @@
+//! Hot reloading of a served model when its reference, such as an alias, moves to another version.
+//!
+//! Each request uses the version that was current when it started. A new version is swapped in only after it has been
+//! loaded.
+
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use sheaf_learn::algorithm::MergeablePartial as _;
+use sheaf_records::alert::WebhookAlert;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::registry::{ModelRegistry, model_name};
+use sheaf_score::model::LoadedModel;
+use sheaf_score::watcher;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use crate::ServerState;
+
+/// Interval for polling whether requests still hold a replaced version.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A model reference and the version that it currently resolves to.
+pub struct ServedModel {
+    pub reference: String,
+    current: RwLock<Arc<LoadedModel>>,
+}
+
+impl ServedModel {
+    pub async fn open(registry: &ModelRegistry, reference: &str, monitored: Option<bool>) -> Result<Self, ExecutionError> {
+        let model = LoadedModel::open(registry, registry.resolve(reference).await?, monitored).await?;
+        Ok(Self { reference: reference.to_owned(), current: RwLock::new(Arc::new(model)) })
+    }
+
+    pub fn current(&self) -> Arc<LoadedModel> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the current version if `wanted` matches the model's name, its reference, or its name and version number.
+    pub fn current_if_named(&self, wanted: &str) -> Option<Arc<LoadedModel>> {
+        Some(self.current()).filter(|opened| {
+            wanted == model_name(&self.reference) || wanted == self.reference || wanted == opened.record.pinned_reference()
+        })
+    }
+
+    pub fn describe(&self) -> String {
+        let model = self.current();
+        let takes =
+            model.prepared_only_reason().map_or_else(|| "raw table rows".to_owned(), |why| format!("prepared rows: {why}"));
+        let watched = if model.monitoring.is_some() { ", monitored" } else { "" };
+        format!("{} is {}{watched}; it takes {takes}", self.reference, model.record.pinned_reference())
+    }
+
+    /// Reloads the reference and stores drift observations until `drained` is cancelled. The two run concurrently, so a
+    /// slow webhook does not delay a rollback.
+    pub async fn run_background_tasks(&self, state: &ServerState, drained: &CancellationToken) {
+        let (replace, mut replaced) = mpsc::unbounded_channel();
+        let following = drained.run_until_cancelled(async move {
+            let mut last_error = None;
+            loop {
+                sleep(state.options.reload_interval).await;
+                // The receiver outlives this loop.
+                let failure = self.reload(state).await.map(|old| old.map(|old| replace.send(old))).err();
+                if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
+                    warn!(model = self.reference, %error, "failed to reload the model; still serving {}", self.current().record.pinned_reference());
+                }
+                last_error = failure;
+            }
+        });
+        let observing = async {
+            loop {
+                match tokio::time::timeout(state.options.monitor_every, replaced.recv()).await {
+                    Err(_) => self.observe(state, &self.current(), false).await,
+                    Ok(None) => return self.observe(state, &self.current(), true).await,
+                    Ok(Some(old)) => {
+                        while Arc::strong_count(&old) > 1 && !drained.is_cancelled() {
+                            sleep(DRAIN_POLL_INTERVAL).await;
+                        }
+                        self.observe(state, &old, true).await;
+                    }
+                }
+            }
+        };
+        let _: (Option<()>, ()) = tokio::join!(following, observing);
+    }
+
+    /// Loads the version that the reference now points to, if it changed, and returns the replaced version.
+    async fn reload(&self, state: &ServerState) -> Result<Option<Arc<LoadedModel>>, ExecutionError> {
+        if state.registry.resolve_version(&self.reference).await? == self.current().record.version {
+            return Ok(None);
+        }
+        let model =
+            LoadedModel::open(&state.registry, state.registry.resolve(&self.reference).await?, state.options.monitor).await?;
+        if self.current().differs_in_input_kind(&model) {
+            let new = model.record.pinned_reference();
+            return Err(ExecutionError::internal(format!(
+                "only one of {new} and the previous version takes prepared rows; update the callers and restart the server"
+            )));
+        }
+        let old = std::mem::replace(&mut *self.current.write().unwrap_or_else(PoisonError::into_inner), Arc::new(model));
+        info!("{}", self.describe());
+        Ok(Some(old))
+    }
+
+    /// Stores an observation of the rows counted so far. Fewer than `min_rows` rows are carried over to the next
+    /// interval, unless this is the last one.
+    async fn observe(&self, state: &ServerState, opened: &LoadedModel, is_last: bool) {
+        let Some((watcher, counted)) = &opened.monitoring else { return };
+        let counted = || counted.lock().unwrap_or_else(PoisonError::into_inner);
+        if counted().rows < if is_last { 1 } else { watcher.monitor.effective_min_rows() } {
+            return;
+        }
+        let tally = std::mem::replace(&mut *counted(), watcher.watch.empty_counts());
+        let observation = watcher.observe(&tally, &ulid::Ulid::new().to_string(), "serve", sheaf_records::now_ns());
+        let observation = match watcher::store_observation(&state.registry, observation).await {
+            Ok(observation) => observation,
+            Err(error) => {
+                counted().merge(tally);
+                return error!(model = self.reference, %error, "failed to store the drift observation");
+            }
+        };
+        state.metrics.figures.export(&self.reference, &observation);
+        let Some(alert) = WebhookAlert::from_observation(&observation) else { return };
+        info!(model = observation.model, event = alert.event, "{}", alert.text);
+        if let Some(webhook) = &state.options.alerts
+            && let Err(why) = webhook.send_with_retries(&alert).await
+        {
+            error!(why, "failed to deliver an alert");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The catalog of SQL functions, with usage and descriptions for users.
+
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::Documentation;
+use serde::Serialize;
+
+use super::RANDOM_FUNCTIONS;
+
+/// The documentation of one SQL function.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct SqlFunctionInfo {
+    /// The function name.
+    pub name: String,
+    /// `scalar`, `aggregate` or `window`.
+    pub kind: &'static str,
+    /// The call syntax.
+    pub usage: String,
+    /// A one-sentence description.
+    pub about: String,
+    /// The function's aliases.
+    pub also: Vec<String>,
+}
+
+/// Functions that are not listed, because they are rejected or only inserted by the SQL rewrite rules.
+const HIDDEN: &[&str] = &[
+    "approx_percentile_cont_with_weight",
+    "as_trained",
+    "ascending_array",
+    "ascending_string",
+    "calculate",
+    "file_row_index",
+    "from_text",
+    "history_day",
+    "history_key",
+    "history_midnight",
+    "history_seconds",
+    "history_shift",
+    "history_time",
+    "input_file_name",
+    "interval_length",
+    "keep_cast",
+    "normalize_bundle",
+    "null_fields",
+    "only_row",
+    "only_value",
+    "tie_breaker",
+    "time_in_range",
+    "version",
+];
+
+/// The name, usage and description of Sheaf's own functions, and of forms accepted from other SQL dialects.
+#[rustfmt::skip]
+const SHEAF_FUNCTION_DOCS: &[(&str, &str, &str)] = &[
+    ("add_months", "add_months(date, n)", "The date n months later, clamped to the last day of that month."),
+    ("anova", "anova(group, x)", "The F statistic of a one-way analysis of variance; anova_p gives its p-value."),
+    ("chi_squared", "chi_squared(a, b)", "Pearson's chi-squared test of independence of two categorical columns; chi_squared_p gives its p-value."),
+    ("chi_squared_fit", "chi_squared_fit(observed, expected)", "Pearson's chi-squared goodness-of-fit test, with one row per category; chi_squared_fit_p gives its p-value."),
+    ("corr_p", "corr_p(x, y)", "The p-value of the Pearson correlation."),
+    ("date_add", "date_add(date, n)", "The date n days later; n may also be an INTERVAL."),
+    ("date_diff", "date_diff('day', from, to)", "The number of unit boundaries between two timestamps; units are year, quarter, month, week, day, hour, minute \
+         and second."),
+    ("date_sub", "date_sub(date, n)", "The date n days earlier; n may also be an INTERVAL."),
+    ("expm1", "expm1(x)", "exp(x) - 1, accurate for x near 0; the inverse of log1p."),
+    ("hash_random", "hash_random(seed, key, …)", "A pseudorandom number in [0, 1) that depends only on the seed and the keys."),
+    ("if", "if(condition, a, b)", "CASE WHEN condition THEN a ELSE b END."),
+    ("kendall", "kendall(x, y)", "Kendall's rank correlation τ-b; kendall_p gives its p-value."),
+    ("ks", "ks(group, x)", "The two-sample Kolmogorov-Smirnov statistic of two groups; ks_p gives its p-value."),
+    ("ks_normal", "ks_normal(z)", "The Kolmogorov-Smirnov statistic against the standard normal distribution; ks_normal_p gives its p-value."),
+    ("ks_uniform", "ks_uniform(u)", "The Kolmogorov-Smirnov statistic against the uniform distribution on [0, 1]; ks_uniform_p gives its p-value."),
+    ("last_day", "last_day(date)", "The last day of the month."),
+    ("log1p", "log1p(x)", "ln(1 + x), accurate for x near 0."),
+    ("months_between", "months_between(to, from)", "The number of months between two timestamps; the fractional part assumes 31-day months."),
+    ("mutual_information", "mutual_information(a, b)", "The mutual information of two categorical columns, in nats; mutual_information_p gives the p-value of the G-test."),
+    ("ngrams", "ngrams(words, n)", "The word n-grams of a list of words, each as one string."),
+    ("now", "now()", "The time at which the query or job was submitted, in UTC."),
+    ("remove_stop_words", "remove_stop_words(words, 'english')", "Removes the stop words of a language from a list of words, using NLTK's lists."),
+    ("spearman", "spearman(x, y)", "Spearman's rank correlation; spearman_p gives its p-value."),
+    ("tokenize", "tokenize(text [, pattern])", "Splits a string into lowercase words, at Unicode word boundaries or by matching a regular expression."),
+    ("year", "year(t)", "Extracts the year of a date; quarter, month, week, day, dayofyear, hour and minute work the same way."),
+];
+
+/// Returns the functions that a user can call in a session, sorted by name.
+pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
+    let of = |name: &str, kind, aliases: &[String], doc: Option<&Documentation>| {
+        let ours = SHEAF_FUNCTION_DOCS.iter().find(|(own, ..)| *own == name);
+        let usage = ours.map(|(_, usage, _)| (*usage).to_owned()).or_else(|| doc.map(|doc| doc.syntax_example.clone()));
+        let about = ours.map(|(.., about)| (*about).to_owned()).or_else(|| doc.map(|doc| first_sentence(&doc.description)));
+        let (name, also) = (name.to_owned(), aliases.to_vec());
+        SqlFunctionInfo {
+            usage: usage.unwrap_or_else(|| format!("{name}(…)")),
+            about: about.unwrap_or_default(),
+            name,
+            kind,
+            also,
+        }
+    };
+    let scalar = state.scalar_functions().values().map(|f| of(f.name(), "scalar", f.aliases(), f.documentation()));
+    let aggregate = state.aggregate_functions().values().map(|f| of(f.name(), "aggregate", f.aliases(), f.documentation()));
+    let window = state.window_functions().values().map(|f| of(f.name(), "window", f.aliases(), f.documentation()));
+    let words = ["if", "year"].into_iter().map(|name| of(name, "scalar", &[], None));
+    let mut all: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(words).collect();
+    all.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
+    // A name can be registered more than once: as an alias, or as both an aggregate and a window function.
+    all.sort();
+    all.dedup_by(|a, b| a.name == b.name);
+    all
+}
+
+fn first_sentence(text: &str) -> String {
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    text.split_once(". ").map_or(text.clone(), |(first, _)| format!("{first}."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::list_functions;
+
+    #[test]
+    fn every_function_has_a_usage_string() {
+        let all = list_functions();
+        assert!(all.len() > 200, "{}", all.len());
+        assert!(all.iter().any(|f| f.name == "date_diff" && f.kind == "scalar") && all.iter().any(|f| f.name == "stddev"));
+        for (name, ..) in SHEAF_FUNCTION_DOCS {
+            assert!(all.iter().any(|function| function.name == *name), "{name}");
+        }
+        assert!(all.iter().all(|function| function.name != "random" && function.usage.contains('(')), "{all:?}");
+    }
+}

@@ -1,0 +1,75 @@
+//! Operator substitution: replaces plan nodes with faster ones that return the same rows in the same order.
+//!
+//! The substitution happens when a task starts, so the replacement operators are never serialized.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::physical_plan::ExecutionPlan;
+#[expect(deprecated, reason = "a cross join does not yet fill its batches itself, as the other operators do")]
+use datafusion::physical_plan::coalesce_batches::CoalesceBatchesExec;
+use datafusion::physical_plan::joins::CrossJoinExec;
+
+use super::sliding::{restrict_window_to_marked_rows, substitute_sliding_window};
+use super::string_view_filter::substitute_string_view_filter;
+use super::timestamp_arithmetic::substitute_timestamp_arithmetic;
+
+/// The minimum number of rows per batch after a cross join.
+const BATCH_ROWS: usize = 8192;
+
+/// Returns `plan` with faster operators substituted where possible.
+pub fn substitute_operators(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let substituted = plan.transform_up(|node| {
+        let substituted = match substitute_sliding_window(&node).or_else(|| coalesce_cross_join(&node)) {
+            Some(substituted) => Some(substituted),
+            None => restrict_window_to_marked_rows(&node)?,
+        };
+        Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
+    })?;
+    // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
+    let substituted = substituted.data.transform_up(|node| {
+        let substituted = substitute_string_view_filter(&node)?.or_else(|| substitute_timestamp_arithmetic(&node));
+        Ok(substituted.map_or_else(|| Transformed::no(node), Transformed::yes))
+    })?;
+    Ok(substituted.data)
+}
+
+/// Coalesces the output of a cross join.
+///
+/// A cross join emits one batch per row of one side and batch of the other. From 10,000 tiny batches, a sort would
+/// create 10,000 runs to merge.
+fn coalesce_cross_join(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
+    #[expect(deprecated, reason = "see above")]
+    node.is::<CrossJoinExec>().then(|| Arc::new(CoalesceBatchesExec::new(Arc::clone(node), BATCH_ROWS)) as _)
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use arrow::array::{Int64Array, RecordBatch};
+    use arrow::compute::concat_batches;
+    use datafusion::physical_plan::collect;
+    use datafusion::prelude::SessionContext;
+
+    use super::*;
+
+    /// Regression test: a window over a cross join took minutes for 28,000 rows.
+    #[tokio::test]
+    async fn cross_joins_give_full_batches() {
+        let session = SessionContext::new();
+        for (name, rows) in [("a", 3000), ("b", 6)] {
+            let rows = Int64Array::from_iter_values(0..rows);
+            session.register_batch(name, RecordBatch::try_from_iter([("n", Arc::new(rows) as _)]).unwrap()).unwrap();
+        }
+        let frame = session.sql("SELECT a.n, b.n AS m FROM a CROSS JOIN b").await.unwrap();
+        let original = frame.create_physical_plan().await.unwrap();
+        let substituted = substitute_operators(Arc::clone(&original)).unwrap();
+        let schema = substituted.schema();
+        let [original, substituted] = [original, substituted].map(|plan| collect(plan, session.task_ctx()));
+        let (original, substituted) = (original.await.unwrap(), substituted.await.unwrap());
+        assert!(substituted.len() <= 3, "{} batches", substituted.len());
+        assert_eq!(concat_batches(&schema, &substituted).unwrap(), concat_batches(&schema, &original).unwrap());
+    }
+}

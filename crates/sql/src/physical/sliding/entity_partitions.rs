@@ -1,0 +1,193 @@
+//! A cache-friendly, two-pass bucket sort of events by entity and time.
+//!
+//! Random access to millions of events costs more than aggregating them. Events are therefore partitioned, one run at a
+//! time, into buckets that hold a few entities each. Each bucket is sorted just before it is processed. Both passes fit
+//! in the CPU caches.
+
+use std::ops::Range;
+
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::{concat, take_arrays};
+use datafusion::common::Result;
+
+/// The maximum number of high bits of the time that the counting sort uses.
+const MAX_RADIX_BITS: u32 = 16;
+/// The average number of moves per event after which insertion sort falls back to a general sort.
+const MAX_MOVES_PER_EVENT: usize = 4;
+
+/// The maximum number of buckets, and of entities per bucket.
+pub(super) const MAX_BUCKETS: usize = 512;
+pub(super) const MAX_ENTITIES_PER_BUCKET: usize = 1 << 22;
+
+/// The location of an entity's events: a bucket, and an index among the entities of that bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EntitySlot(u32);
+
+impl EntitySlot {
+    /// The slot of events that are not needed. Its bucket comes after all others.
+    pub(super) const NONE: Self = Self::new(MAX_BUCKETS, 0);
+
+    pub(super) const fn new(bucket: usize, index: usize) -> Self {
+        Self((bucket * MAX_ENTITIES_PER_BUCKET + index) as u32)
+    }
+
+    pub(super) fn bucket(self) -> usize {
+        self.0 as usize / MAX_ENTITIES_PER_BUCKET
+    }
+
+    pub(super) fn index(self) -> usize {
+        self.0 as usize % MAX_ENTITIES_PER_BUCKET
+    }
+}
+
+/// A run of events, grouped by bucket.
+pub(super) struct PartitionedRun {
+    slots: Vec<EntitySlot>,
+    at: Vec<i64>,
+    arguments: Vec<ArrayRef>,
+    /// The start offset of each bucket, followed by the end of the last.
+    starts: Vec<u32>,
+}
+
+/// The events of one bucket, sorted by entity and time.
+pub(super) struct SortedBucket {
+    /// The start offset of each entity's events, followed by the end of the last.
+    starts: Vec<u32>,
+    pub(super) at: Vec<i64>,
+    pub(super) arguments: Vec<ArrayRef>,
+}
+
+/// Returns the counting sort offsets of `count` classes: the start of each class, followed by the end of the last.
+fn class_offsets(classes: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
+    let mut starts = vec![0u32; count + 1];
+    classes.for_each(|class| starts[class] += 1);
+    let mut before = 0;
+    starts.iter_mut().for_each(|start| (*start, before) = (before, before + *start));
+    starts
+}
+
+/// Returns the next free position of a class and advances its cursor.
+fn next_position(cursors: &mut [u32], class: usize) -> usize {
+    cursors[class] += 1;
+    cursors[class] as usize - 1
+}
+
+/// Concatenates the corresponding columns of `parts`.
+pub(super) fn concat_columns(parts: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
+    let column = |at: usize| Ok(concat(&parts.iter().map(|part| part[at].as_ref()).collect::<Vec<&dyn Array>>())?);
+    (0..parts.first().map_or(0, Vec::len)).map(column).collect()
+}
+
+impl PartitionedRun {
+    /// Groups events by bucket. Drops events without a slot, and events whose arguments are all null, which no function
+    /// would count.
+    pub(super) fn new(slots: &mut [EntitySlot], at: &[i64], arguments: &[ArrayRef]) -> Result<Self> {
+        let nulls: Option<Vec<NullBuffer>> = arguments.iter().map(|argument| argument.logical_nulls()).collect();
+        if let Some(any_valid) =
+            nulls.and_then(|all| all.into_iter().map(NullBuffer::into_inner).reduce(|some, more| &some | &more))
+        {
+            (!&any_valid).set_indices().for_each(|row| slots[row] = EntitySlot::NONE);
+        }
+        let starts = class_offsets(slots.iter().map(|seat| seat.bucket()), MAX_BUCKETS + 1);
+        let (mut cursors, mut order) = (starts.clone(), vec![0u32; slots.len()]);
+        (0..).zip(&*slots).for_each(|(row, seat)| order[next_position(&mut cursors, seat.bucket())] = row);
+        order.truncate(starts[MAX_BUCKETS] as usize);
+        let (slots, at) = order.iter().map(|row| (slots[*row as usize], at[*row as usize])).unzip();
+        Ok(Self { slots, at, arguments: take_arrays(arguments, &UInt32Array::from(order), None)?, starts })
+    }
+}
+
+impl SortedBucket {
+    /// Collects one bucket from all runs and sorts it. `last` is the bucket's last slot.
+    pub(super) fn from_runs(runs: &[PartitionedRun], last: EntitySlot) -> Result<Self> {
+        let rows = |run: &PartitionedRun| run.starts[last.bucket()] as usize..run.starts[last.bucket() + 1] as usize;
+        let slots = runs.iter().map(|run| &run.slots[rows(run)]).collect::<Vec<_>>().concat();
+        let unsorted_times = runs.iter().map(|run| &run.at[rows(run)]).collect::<Vec<_>>().concat();
+        let part = |run: &PartitionedRun| run.arguments.iter().map(|all| all.slice(rows(run).start, rows(run).len())).collect();
+        let arguments = concat_columns(&runs.iter().map(part).collect::<Vec<_>>())?;
+        let starts = class_offsets(slots.iter().map(|seat| seat.index()), last.index() + 1);
+        let (mut cursors, mut at, mut order) = (starts.clone(), vec![0; unsorted_times.len()], vec![0; unsorted_times.len()]);
+        // Distribute the events to their entities in approximate time order, then finish sorting each entity's events.
+        for row in approximate_time_order(&unsorted_times) {
+            let position = next_position(&mut cursors, slots[row as usize].index());
+            (at[position], order[position]) = (unsorted_times[row as usize], row);
+        }
+        for range in starts.windows(2).map(|ends| ends[0] as usize..ends[1] as usize) {
+            sort_nearly_sorted(&mut at[range.clone()], &mut order[range]);
+        }
+        Ok(Self { starts, at, arguments: take_arrays(&arguments, &UInt32Array::from(order), None)? })
+    }
+
+    /// Returns the row range of an entity's events.
+    pub(super) fn rows(&self, slot: EntitySlot) -> Range<usize> {
+        self.starts[slot.index()] as usize..self.starts[slot.index() + 1] as usize
+    }
+}
+
+/// Returns the row indices in approximate time order, using a counting sort on the highest bits in which the times
+/// differ.
+fn approximate_time_order(at: &[i64]) -> Vec<u32> {
+    let (first, last) = at.iter().fold((i64::MAX, i64::MIN), |(first, last), at| (first.min(*at), last.max(*at)));
+    let bits = (at.len() / 4).max(2).ilog2().min(MAX_RADIX_BITS);
+    let dropped = (u64::BITS - last.abs_diff(first).leading_zeros()).saturating_sub(bits);
+    let class = |at: &i64| (at.wrapping_sub(first) as u64 >> dropped) as usize;
+    let (mut cursors, mut order) = (class_offsets(at.iter().map(class), 1 << bits), vec![0; at.len()]);
+    (0..).zip(at).for_each(|(row, at)| order[next_position(&mut cursors, class(at))] = row);
+    order
+}
+
+/// Sorts nearly sorted times, and `rows` along with them. Uses insertion sort, and falls back to a general sort after
+/// too many moves.
+fn sort_nearly_sorted(at: &mut [i64], rows: &mut [u32]) {
+    let (mut moves, mut done) = (0, 0);
+    while let Some(more) = at[done..].windows(2).position(|pair| pair[0] > pair[1]) {
+        done += more + 1;
+        let mut position = done;
+        while position > 0 && at[position - 1] > at[position] {
+            at.swap(position - 1, position);
+            rows.swap(position - 1, position);
+            (position, moves) = (position - 1, moves + 1);
+        }
+        if moves > MAX_MOVES_PER_EVENT * at.len() {
+            let mut both: Vec<(i64, u32)> = at.iter().copied().zip(rows.iter().copied()).collect();
+            both.sort_unstable_by_key(|(at, _)| *at);
+            return both.into_iter().enumerate().for_each(|(position, event)| (at[position], rows[position]) = event);
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{AsArray, Int64Array};
+    use arrow::datatypes::Int64Type;
+
+    use super::*;
+
+    /// Covers evenly spread times, times clustered between two extreme outliers, and identical times.
+    #[test]
+    fn buckets_are_sorted_for_any_time_distribution() {
+        let spreads: [fn(i64) -> i64; 3] = [|n| n * 7919 % 1009, |n| [i64::MIN, i64::MAX, -n, -n, -n][n as usize % 5], |_| 5];
+        let slots = [EntitySlot::new(1, 0), EntitySlot::new(0, 1), EntitySlot::NONE, EntitySlot::new(0, 0)];
+        let (seat, value) = (|n: i64| slots[n as usize % 4], |n: i64| (n % 7 > 0).then_some(n));
+        for time in spreads {
+            let run = |rows: Range<i64>| {
+                let (mut slots, at): (Vec<EntitySlot>, Vec<i64>) = rows.clone().map(|n| (seat(n), time(n))).unzip();
+                PartitionedRun::new(&mut slots, &at, &[Arc::new(rows.map(value).collect::<Int64Array>())]).unwrap()
+            };
+            let runs = [run(0..1), run(1..700), run(700..2000)];
+            for slot in slots.into_iter().filter(|slot| *slot != EntitySlot::NONE) {
+                let bucket = SortedBucket::from_runs(&runs, EntitySlot::new(slot.bucket(), 1)).unwrap();
+                let (rows, values) = (bucket.rows(slot), bucket.arguments[0].as_primitive::<Int64Type>().values());
+                assert!(bucket.at[rows.clone()].is_sorted());
+                assert!(rows.clone().all(|row| bucket.at[row] == time(values[row])));
+                let mut found = values[rows].to_vec();
+                found.sort_unstable();
+                assert_eq!(found, (0..2000).filter(|n| seat(*n) == slot).filter_map(value).collect::<Vec<_>>());
+            }
+        }
+    }
+}

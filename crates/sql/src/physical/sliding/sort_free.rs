@@ -1,0 +1,138 @@
+//! Sort-free window evaluation for marked rows.
+//!
+//! The operator replaces both the window and the sort below it, as long as the task's input fits in memory. Otherwise
+//! it passes the buffered and remaining rows to a regular sort, which can spill.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use datafusion::physical_plan::{
+    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+};
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::SlidingExec;
+use super::input_buffer::{MarkedWindowSpec, WindowInputBuffer};
+use crate::unary;
+
+/// The name of this operator's consumer in the memory pool.
+pub(super) const CONSUMER: &str = "rows of windows";
+
+/// Fuses `sliding` and the sort below it into one operator if possible, and otherwise returns `sliding`.
+pub(super) fn fuse_with_sort(sliding: SlidingExec) -> Arc<dyn ExecutionPlan> {
+    let sort = sliding.input.downcast_ref::<SortExec>().filter(|sort| sort.fetch().is_none());
+    let found = sort.and_then(|sort| Some((MarkedWindowSpec::try_new(&sliding, sort.expr())?, Arc::clone(sort.input()))));
+    match found {
+        Some((shape, input)) => Arc::new(SortFreeWindowExec { input, sliding, shape: Arc::new(shape) }),
+        None => Arc::new(sliding),
+    }
+}
+
+/// Replaces a [`SlidingExec`] and the `SortExec` below it.
+#[derive(Debug)]
+struct SortFreeWindowExec {
+    input: Arc<dyn ExecutionPlan>,
+    /// The replaced operators: the window over the sort over `input`.
+    sliding: SlidingExec,
+    shape: Arc<MarkedWindowSpec>,
+}
+
+impl SortFreeWindowExec {
+    fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
+        let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
+        let sort = Arc::clone(&self.sliding.input).replace_children(vec![Arc::clone(&input)], mode)?;
+        Ok(Self { input, sliding: self.sliding.with_input(sort)?, shape: Arc::clone(&self.shape) })
+    }
+}
+
+impl DisplayAs for SortFreeWindowExec {
+    fn fmt_as(&self, kind: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SortFreeWindowExec: ")?;
+        self.sliding.fmt_as(kind, f)
+    }
+}
+
+impl ExecutionPlan for SortFreeWindowExec {
+    unary!();
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.sliding.properties()
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let input = self.input.execute(partition, Arc::clone(&context))?;
+        let memory = MemoryConsumer::new(CONSUMER).with_can_spill(true).register(context.memory_pool());
+        let buffer = WindowInputBuffer::new(Arc::clone(&self.shape), memory)?;
+        let rows = stream::once(buffer_and_evaluate(input, buffer, Arc::clone(&self.shape), context)).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.shape.output), rows)))
+    }
+}
+
+async fn buffer_and_evaluate(
+    mut input: SendableRecordBatchStream,
+    mut buffer: WindowInputBuffer,
+    shape: Arc<MarkedWindowSpec>,
+    context: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream> {
+    while let Some(batch) = input.next().await {
+        if !buffer.add(batch?)? {
+            return fall_back_to_sort(buffer.into_batches(), input, &shape, context);
+        }
+    }
+    let batch_size = context.session_config().batch_size();
+    if !buffer.reserve_for_processing(batch_size) {
+        let none = RecordBatchStreamAdapter::new(Arc::clone(&shape.input), stream::empty());
+        return fall_back_to_sort(buffer.into_batches(), Box::pin(none), &shape, context);
+    }
+    // Release the resources of the exhausted input before computing the results.
+    drop(input);
+    let rows = buffer.into_results(batch_size)?;
+    Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.output), stream::iter(rows))))
+}
+
+/// Sorts the buffered rows (`first`) and the remaining input, then evaluates the windows as a stream.
+fn fall_back_to_sort(
+    first: Vec<RecordBatch>,
+    rest: SendableRecordBatchStream,
+    shape: &MarkedWindowSpec,
+    context: Arc<TaskContext>,
+) -> Result<SendableRecordBatchStream> {
+    let rows = stream::iter(first).map(Ok::<RecordBatch, DataFusionError>).chain(rest);
+    let rows: SendableRecordBatchStream = Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.input), rows));
+    let partition: Arc<dyn PartitionStream> =
+        Arc::new(OneShotPartition { schema: Arc::clone(&shape.input), rows: Mutex::new(Some(rows)) });
+    let table = StreamingTableExec::try_new(Arc::clone(&shape.input), vec![partition], None, None::<LexOrdering>, false, None)?;
+    let rows = SortExec::new(shape.sort.clone(), Arc::new(table)).execute(0, context)?;
+    Ok(super::stream::sliding_window_stream(rows, Arc::clone(&shape.windows), Arc::clone(&shape.output)))
+}
+
+/// Adapts a partially consumed stream to a table partition that can be read once.
+struct OneShotPartition {
+    schema: SchemaRef,
+    rows: Mutex<Option<SendableRecordBatchStream>>,
+}
+
+impl fmt::Debug for OneShotPartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OneShotPartition")
+    }
+}
+
+impl PartitionStream for OneShotPartition {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        self.rows.lock().ok().and_then(|mut rows| rows.take()).expect("a sort reads its input once")
+    }
+}

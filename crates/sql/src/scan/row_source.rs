@@ -1,0 +1,154 @@
+//! A DataFusion `FileSource` for formats that are decoded sequentially, such as JSON, Avro and LIBSVM.
+//!
+//! DataFusion's protobuf plans cannot represent a custom file source. The scan is therefore serialized as a scan of
+//! Arrow files together with the real format, and restored after deserialization.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DataFusionError, Result};
+use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::{
+    ArrowSource, FileOpenFuture, FileOpener, FileScanConfig, FileScanConfigBuilder, FileSource,
+};
+use datafusion::datasource::projection::{ProjectionOpener, SplitProjection};
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::datasource::table_schema::TableSchema;
+use datafusion::execution::object_store::ObjectStoreUrl;
+use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
+use futures::{StreamExt, TryStreamExt};
+use object_store::ObjectStore;
+use sheaf_formats::formats::{self, FileBytes, RowFormat};
+use sheaf_formats::pinned;
+use sheaf_job::TableFormat;
+
+/// A file source that decodes whole files with a [`RowFormat`].
+#[derive(Clone)]
+pub(super) struct RowSource {
+    format: TableFormat,
+    reader: &'static dyn RowFormat,
+    table: TableSchema,
+    projection: SplitProjection,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl RowSource {
+    /// Creates the source. Fails if the format has no [`RowFormat`] decoder.
+    pub(super) fn try_new(format: TableFormat, table: TableSchema) -> Result<Self> {
+        let reader = formats::file_format(format).as_row_format();
+        let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} has no sequential decoder", format.title())))?;
+        let projection = SplitProjection::unprojected(&table);
+        Ok(Self { format, reader, table, projection, metrics: ExecutionPlanMetricsSet::new() })
+    }
+}
+
+impl FileSource for RowSource {
+    fn create_file_opener(&self, store: Arc<dyn ObjectStore>, config: &FileScanConfig, _: usize) -> Result<Arc<dyn FileOpener>> {
+        let schema = Arc::new(self.table.file_schema().project(&self.projection.file_indices)?);
+        let opener = RowFileOpener { reader: self.reader, url: config.object_store_url.clone(), store, schema };
+        ProjectionOpener::try_new(self.projection.clone(), Arc::new(opener), self.table.file_schema())
+    }
+
+    fn table_schema(&self) -> &TableSchema {
+        &self.table
+    }
+
+    fn with_batch_size(&self, _: usize) -> Arc<dyn FileSource> {
+        Arc::new(self.clone())
+    }
+
+    fn projection(&self) -> Option<&ProjectionExprs> {
+        Some(&self.projection.source)
+    }
+
+    fn metrics(&self) -> &ExecutionPlanMetricsSet {
+        &self.metrics
+    }
+
+    fn file_type(&self) -> &str {
+        self.format.name()
+    }
+
+    fn supports_repartitioning(&self) -> bool {
+        false
+    }
+
+    fn try_pushdown_projection(&self, projection: &ProjectionExprs) -> Result<Option<Arc<dyn FileSource>>> {
+        let merged = self.projection.source.try_merge(projection)?;
+        let projection = SplitProjection::new(self.table.file_schema(), &merged);
+        Ok(Some(Arc::new(Self { projection, ..self.clone() })))
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        for projected in self.projection.source.iter() {
+            if visit(&projected.expr)? == TreeNodeRecursion::Stop {
+                return Ok(TreeNodeRecursion::Stop);
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    }
+}
+
+struct RowFileOpener {
+    reader: &'static dyn RowFormat,
+    url: ObjectStoreUrl,
+    store: Arc<dyn ObjectStore>,
+    /// The columns to read.
+    schema: SchemaRef,
+}
+
+impl FileOpener for RowFileOpener {
+    fn open(&self, file: PartitionedFile) -> Result<FileOpenFuture> {
+        let (store, reader, schema) = (Arc::clone(&self.store), self.reader, Arc::clone(&self.schema));
+        let name = pinned::original_location(&self.url, &file.object_meta.location);
+        Ok(Box::pin(async move {
+            let bytes = FileBytes::from_object(store, file.object_meta, name.clone()).await?;
+            let rows = formats::read_with_schema(reader, name, bytes, schema);
+            Ok(rows.map_err(|error| DataFusionError::External(Box::new(error))).boxed())
+        }))
+    }
+}
+
+/// Returns the file format of a [`RowSource`] scan, and the scan of Arrow files that replaces it for serialization.
+/// Returns `None` for other nodes.
+pub fn to_serializable_scan(node: &dyn ExecutionPlan) -> Option<(TableFormat, Arc<dyn ExecutionPlan>)> {
+    let config = file_scan_config(node)?;
+    let row_source = config.file_source().downcast_ref::<RowSource>()?;
+    let carrier = ArrowSource::new_file_source(row_source.table.clone());
+    Some((row_source.format, replace_source(config, &carrier, &row_source.projection.source).ok()?))
+}
+
+/// Restores the scan that [`to_serializable_scan`] replaced.
+///
+/// # Errors
+/// The node is not a file scan, or the format has no [`RowFormat`] decoder.
+pub fn from_serializable_scan(node: &dyn ExecutionPlan, format: TableFormat) -> Result<Arc<dyn ExecutionPlan>> {
+    let not_a_scan = || DataFusionError::Internal(format!("{} is not a file scan", node.name()));
+    let config = file_scan_config(node).ok_or_else(not_a_scan)?;
+    let source = config.file_source();
+    let projection = source.projection().ok_or_else(not_a_scan)?;
+    replace_source(config, &RowSource::try_new(format, source.table_schema().clone())?, projection)
+}
+
+/// Returns the scan configuration of a node, if it is a file scan.
+pub(crate) fn file_scan_config(node: &dyn ExecutionPlan) -> Option<&FileScanConfig> {
+    let source: &dyn Any = node.downcast_ref::<DataSourceExec>()?.data_source().as_ref();
+    source.downcast_ref()
+}
+
+fn replace_source(
+    config: &FileScanConfig,
+    source: &dyn FileSource,
+    projection: &ProjectionExprs,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let lost = || DataFusionError::Internal("the file source did not accept the scan's projection".to_owned());
+    let source = source.try_pushdown_projection(projection)?.ok_or_else(lost)?;
+    Ok(DataSourceExec::from_data_source(FileScanConfigBuilder::from(config.clone()).with_source(source).build()))
+}

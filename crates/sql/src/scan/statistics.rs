@@ -1,0 +1,113 @@
+//! Table statistics for query planning: row counts, column estimates from Parquet footers, and whether files can be
+//! pruned or split.
+//!
+//! Only the row count is exact. A query result is never computed from a footer's min and max values, which ignore NaN
+//! and may be truncated.
+
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::stats::Precision;
+use datafusion::common::{ColumnStatistics, DataFusionError, Statistics};
+use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
+use sheaf_formats::parquet_file::{FooterSummary, ParquetFile};
+use sheaf_formats::table::TableFileStats;
+use sheaf_formats::types;
+use sheaf_formats::types::ColumnSpec;
+use sheaf_storage::error::DataError;
+
+/// The statistics and capabilities that a scan can rely on.
+#[derive(Debug, Clone)]
+pub(super) struct ScanProperties {
+    /// The exact row count, and estimates for the columns.
+    pub(super) statistics: Statistics,
+    /// For each column, whether its min and max statistics are safe to prune by. They are not for floats, because they
+    /// ignore NaN, nor for strings from old writers.
+    pub(super) prunable: Vec<bool>,
+    /// Whether a reader can start at any line of a file.
+    pub(super) splittable: bool,
+}
+
+/// Returns the properties of a scan of `columns`, of which the last `partition_columns` are partition columns.
+pub(super) fn scan_properties(
+    facts: &TableFileStats,
+    columns: &[ColumnSpec],
+    partition_columns: usize,
+) -> Result<ScanProperties, DataError> {
+    let schema = types::schema(columns);
+    match facts {
+        TableFileStats::Parquet(footers) if partition_columns == 0 => parquet_scan_properties(footers, &schema),
+        TableFileStats::Parquet(footers) => Ok(ScanProperties::from_row_count(footers.rows(), &schema, true)),
+        TableFileStats::Rows { rows } => Ok(ScanProperties::from_row_count(*rows, &schema, true)),
+        TableFileStats::Text { rows, splittable, .. } => Ok(ScanProperties::from_row_count(*rows, &schema, *splittable)),
+    }
+}
+
+impl ScanProperties {
+    /// Returns properties with a row count and no column statistics.
+    fn from_row_count(rows: u64, schema: &SchemaRef, splittable: bool) -> Self {
+        let num_rows = usize::try_from(rows).map_or(Precision::Absent, Precision::Exact);
+        let statistics = Statistics { num_rows, ..Statistics::new_unknown(schema) };
+        Self { statistics, prunable: vec![false; schema.fields().len()], splittable }
+    }
+}
+
+fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Result<ScanProperties, DataError> {
+    let per_file = footers.iter().map(|file| file_statistics(file, schema)).collect::<Result<Vec<_>, _>>();
+    let merged = per_file.and_then(|per_file| match per_file.is_empty() {
+        true => Ok(Statistics::new_unknown(schema)),
+        false => Statistics::try_merge_iter(&per_file, schema),
+    });
+    let mut statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
+    if footers.iter().len() < footers.file_columns.len() {
+        extrapolate(&mut statistics, footers);
+    }
+    let prunable = schema.fields().iter().enumerate().map(|(i, field)| {
+        let is_ordered = !field.data_type().is_floating() && !field.data_type().is_null() && !field.data_type().is_nested();
+        is_ordered && footers.columns.get(i).is_some_and(|column| column.has_reliable_statistics)
+    });
+    Ok(ScanProperties { statistics, prunable: prunable.collect(), splittable: true })
+}
+
+/// Scales the statistics of the sampled footers up to the whole table. The bounds remain those of the sample.
+fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
+    let sampled_rows: u64 = footers.iter().flat_map(ParquetFile::row_group_rows).sum();
+    let factor = footers.rows() as f64 / sampled_rows as f64;
+    let scale = |size: Precision<usize>| match size.get_value() {
+        Some(size) if sampled_rows > 0 => Precision::Inexact((*size as f64 * factor) as usize),
+        _ => Precision::Absent,
+    };
+    statistics.num_rows = usize::try_from(footers.rows()).map_or(Precision::Absent, Precision::Exact);
+    statistics.total_byte_size = scale(statistics.total_byte_size);
+    for (column, summary) in statistics.column_statistics.iter_mut().zip(&footers.columns) {
+        column.byte_size = scale(column.byte_size);
+        column.null_count = summary.nulls.map_or(Precision::Absent, |nulls| Precision::Inexact(nulls as usize));
+        (column.sum_value, column.distinct_count) = (Precision::Absent, Precision::Absent);
+    }
+}
+
+/// Returns the statistics of one file: the exact row count, and estimates for the columns whose statistics are usable.
+fn file_statistics(file: &ParquetFile, schema: &SchemaRef) -> Result<Statistics, DataFusionError> {
+    let found = DFParquetMetadata::statistics_from_parquet_metadata(file.metadata(), schema)?;
+    let estimate = |(i, column): (usize, ColumnStatistics)| {
+        let (kind, stored) = (schema.field(i).data_type(), file.schema().field(i).data_type());
+        match kind {
+            DataType::Null => ColumnStatistics::new_unknown(),
+            // Bounds that would have to be cast first are left out.
+            _ if kind.is_floating() || kind != stored => without_bounds(column).to_inexact(),
+            _ => with_valid_bounds(column).to_inexact(),
+        }
+    };
+    let column_statistics = found.column_statistics.into_iter().enumerate().map(estimate).collect();
+    Ok(Statistics { num_rows: found.num_rows, total_byte_size: found.total_byte_size.to_inexact(), column_statistics })
+}
+
+fn without_bounds(column: ColumnStatistics) -> ColumnStatistics {
+    ColumnStatistics { min_value: Precision::Absent, max_value: Precision::Absent, ..column }
+}
+
+/// Drops the bounds unless they are valid. A footer without statistics gives null bounds, and old writers compared
+/// unsigned integers as signed, so the minimum may exceed the maximum.
+fn with_valid_bounds(column: ColumnStatistics) -> ColumnStatistics {
+    let bounds = column.min_value.get_value().zip(column.max_value.get_value());
+    let is_real = bounds.is_some_and(|(min, max)| !min.is_null() && !max.is_null() && min <= max);
+    if is_real { column } else { without_bounds(column) }
+}

@@ -1,0 +1,161 @@
+//! Rewrites functions from other SQL dialects (Spark, DuckDB, BigQuery, MySQL) to their DataFusion or Sheaf
+//! equivalents.
+//!
+//! For example, `if(a, b, c)` becomes CASE, `year(t)` becomes `date_part`, and `date_diff` gets its unit as the first
+//! argument.
+
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, CaseWhen, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
+};
+
+/// Date part functions of other dialects, each with its `date_part` field.
+const DATE_PART_FUNCTIONS: &[(&str, &str)] = &[
+    ("year", "year"),
+    ("quarter", "quarter"),
+    ("month", "month"),
+    ("week", "week"),
+    ("weekofyear", "week"),
+    ("day", "day"),
+    ("dayofmonth", "day"),
+    ("dayofyear", "doy"),
+    ("hour", "hour"),
+    ("minute", "minute"),
+];
+/// Time units, which may be written without quotes, as in `datediff(day, a, b)`.
+const UNITS: &[&str] = &["year", "quarter", "month", "week", "day", "hour", "minute", "second", "millisecond", "microsecond"];
+
+/// Rewrites `expr` in place if it uses the syntax of another dialect.
+pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
+    if let Expr::RLike { negated, expr: value, pattern, .. } = expr {
+        let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
+        *expr = Expr::Nested(Box::new(Expr::BinaryOp { left: value.clone(), op, right: pattern.clone() }));
+    }
+    let Expr::Function(call) = expr else { return };
+    if let Some(WindowType::WindowSpec(window)) = &mut call.over {
+        quote_frame_intervals(window);
+    }
+    let Some(name) = call.name.0.last().and_then(ObjectNamePart::as_ident).map(|name| name.value.to_ascii_lowercase()) else {
+        return;
+    };
+    move_null_flag(call, &name);
+    let Some(mut args) = plain_arguments(call) else { return };
+    let rewritten = match (name.as_str(), args.len()) {
+        ("if" | "iff" | "iif", 3) => {
+            let otherwise = args.pop().map(Box::new);
+            let (result, condition) = (args.remove(1), args.remove(0));
+            let conditions = vec![CaseWhen { condition, result }];
+            let (case_token, end_token) = (AttachedToken::empty(), AttachedToken::empty());
+            Expr::Case { case_token, end_token, operand: None, conditions, else_result: otherwise }
+        }
+        // DuckDB, Redshift: unit, from, to. BigQuery: to, from, unit.
+        ("date_diff" | "datediff" | "timestampdiff" | "timestamp_diff" | "datetime_diff", 3) => {
+            let Some(at) = args.iter().position(|arg| parse_unit(arg).is_some()) else { return };
+            let last = at == 2;
+            let unit = args.remove(at);
+            if last {
+                args.reverse();
+            }
+            args.insert(0, unit_literal(&unit));
+            function_call("date_diff", args)
+        }
+        // Spark, MySQL: to, from, in days.
+        ("date_diff" | "datediff", 2) => {
+            args.reverse();
+            args.insert(0, string_literal("day"));
+            function_call("date_diff", args)
+        }
+        ("date_add" | "date_sub", 2) if matches!(args[1], Expr::Interval(_)) => {
+            let op = if name == "date_add" { BinaryOperator::Plus } else { BinaryOperator::Minus };
+            let right = Box::new(args.remove(1));
+            Expr::Nested(Box::new(Expr::BinaryOp { left: Box::new(args.remove(0)), op, right }))
+        }
+        (name, 1) => {
+            let Some((_, part)) = DATE_PART_FUNCTIONS.iter().find(|(function, _)| *function == name) else { return };
+            args.insert(0, string_literal(part));
+            let part = Box::new(function_call("date_part", args));
+            Expr::Cast { kind: CastKind::Cast, expr: part, data_type: DataType::BigInt(None), array: false, format: None }
+        }
+        _ => return,
+    };
+    *expr = rewritten;
+}
+
+/// Rewrites Spark's `INTERVAL 7 DAYS PRECEDING` as `INTERVAL '7' DAYS PRECEDING`.
+pub(super) fn quote_frame_intervals(window: &mut WindowSpec) {
+    let Some(frame) = &mut window.window_frame else { return };
+    for bound in std::iter::once(&mut frame.start_bound).chain(&mut frame.end_bound) {
+        if let WindowFrameBound::Preceding(Some(offset)) | WindowFrameBound::Following(Some(offset)) = bound
+            && let Expr::Interval(interval) = offset.as_mut()
+            && let Expr::Value(amount) = interval.value.as_mut()
+            && let Value::Number(digits, _) = &amount.value
+        {
+            amount.value = Value::SingleQuotedString(digits.clone());
+        }
+    }
+}
+
+/// Rewrites Spark's `last_value(x, true)` as `last_value(x) IGNORE NULLS`, and likewise `first_value` and `nth_value`.
+fn move_null_flag(call: &mut Function, name: &str) {
+    let FunctionArguments::List(list) = &mut call.args else { return };
+    if matches!((name, list.args.len()), ("first_value" | "last_value", 2) | ("nth_value", 3))
+        && call.null_treatment.is_none()
+        && let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(flag)))) = list.args.last()
+        && let Value::Boolean(skips_nulls) = flag.value
+    {
+        call.null_treatment = skips_nulls.then_some(NullTreatment::IgnoreNulls);
+        list.args.pop();
+    }
+}
+
+/// Returns the positional arguments of a call without OVER, FILTER, DISTINCT or other clauses.
+fn plain_arguments(call: &Function) -> Option<Vec<Expr>> {
+    let FunctionArguments::List(list) = &call.args else { return None };
+    if call.over.is_some() || call.filter.is_some() || !list.clauses.is_empty() || list.duplicate_treatment.is_some() {
+        return None;
+    }
+    let plain = |arg: &FunctionArg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
+        _ => None,
+    };
+    list.args.iter().map(plain).collect()
+}
+
+/// Returns the time unit that an argument names, if any.
+fn parse_unit(expr: &Expr) -> Option<String> {
+    let name = match expr {
+        Expr::Identifier(name) if name.quote_style.is_none() => name.value.to_ascii_lowercase(),
+        Expr::Value(value) => match &value.value {
+            Value::SingleQuotedString(text) => text.to_ascii_lowercase(),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    UNITS.contains(&name.strip_suffix('s').unwrap_or(&name)).then_some(name)
+}
+
+fn unit_literal(expr: &Expr) -> Expr {
+    string_literal(&parse_unit(expr).unwrap_or_default())
+}
+
+fn string_literal(value: &str) -> Expr {
+    Expr::Value(Value::SingleQuotedString(value.to_owned()).into())
+}
+
+fn function_call(name: &str, args: Vec<Expr>) -> Expr {
+    let mut call = Function {
+        name: ObjectName::from(vec![Ident::new(name)]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::None,
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    };
+    let args = args.into_iter().map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).collect();
+    let list = datafusion::sql::sqlparser::ast::FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
+    call.args = FunctionArguments::List(list);
+    Expr::Function(call)
+}

@@ -1,0 +1,226 @@
+//! Translates DataFusion errors into Sheaf's error style: lower case, without prefixes, and with hints such as similar
+//! names.
+
+use std::collections::BTreeSet;
+
+use datafusion::common::{DataFusionError, SchemaError, TableReference};
+use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use sheaf_formats::types::OPAQUE;
+use sheaf_job::{ErrorKind, JobError};
+use sheaf_learn::suggest::closest_name;
+
+use super::catalog::QueryScope;
+use crate::functions::catalog::describe_functions;
+use crate::nesting_limit::MAX_SQL_DEPTH;
+use crate::workarounds::aggregate_name_collisions;
+
+/// The path that errors use to refer to an ad-hoc statement.
+pub const JOB_PATH: &str = "sql";
+
+/// Converts an error from planning `sql` into a [`JobError`] with a location and a hint.
+pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &str, path: &str) -> JobError {
+    let text = message(error);
+    if let DataFusionError::SchemaError(inner, _) = error.find_root()
+        && let SchemaError::FieldNotFound { field, .. } = inner.as_ref()
+    {
+        let columns: Vec<_> = scope.columns.iter().flat_map(|(_, s)| s.fields().iter().map(|f| f.name().as_str())).collect();
+        let at = path_with_position(path, sql, field.relation.as_ref().map(TableReference::table), field.name());
+        return JobError::at(at, format!("column `{}` not found", field.flat_name()))
+            .with_kind(ErrorKind::UnknownColumn(field.name.clone()))
+            .hint(column_hint(field.name(), &columns));
+    }
+    if let Some(rest) = text.strip_prefix("table '") {
+        let name = rest.split('\'').next().unwrap_or(rest).trim_start_matches("datafusion.public.");
+        let names: Vec<_> = scope.columns.iter().map(|(name, _)| name.as_str()).collect();
+        return JobError::at(path_with_position(path, sql, None, name), format!("table `{name}` not found"))
+            .hint(format!("known tables: {}", names.join(", ")));
+    }
+    if aggregate_name_collisions::is_name_collision(error) {
+        let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
+        return JobError::at(path, format!("two columns or expressions have the same name `{name}`"))
+            .hint("generated names ignore casts and parentheses; compute one of them in a subquery and rename it there with AS");
+    }
+    if let Some(unreadable) = unsupported_column_error(scope, sql, path) {
+        return unreadable;
+    }
+    let original = error.find_root().to_string();
+    if let Some(function) = original.split_once("error: Function '").and_then(|(_, rest)| rest.split('\'').next())
+        && original.contains("received String")
+    {
+        return string_argument_error(function, scope, path);
+    }
+    if let Some(name) = text.split_once("nvalid function '").and_then(|(_, rest)| rest.split('\'').next()) {
+        return unknown_function(name, scope, path_with_position(path, sql, None, name));
+    }
+    JobError::at(path, text)
+}
+
+/// Returns `path` with the line and column where `name` occurs in `sql`, as in `prepare[3:14]`.
+fn path_with_position(path: &str, sql: &str, table: Option<&str>, name: &str) -> String {
+    // A one-line ad-hoc query needs no position.
+    if path == JOB_PATH && !sql.trim().contains('\n') {
+        return path.to_owned();
+    }
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap_or_default();
+    let word = |at: usize| match &tokens.get(at)?.token {
+        Token::Word(word) => Some(word.value.as_str()),
+        _ => None,
+    };
+    let of_table =
+        |at: usize| table.is_none_or(|table| at >= 2 && word(at - 2) == Some(table) && tokens[at - 1].token == Token::Period);
+    let found = |by_table: bool| (0..tokens.len()).find(|at| word(*at) == Some(name) && (!by_table || of_table(*at)));
+    match found(true).or_else(|| found(false)) {
+        Some(at) => format!("{path}[{}:{}]", tokens[at].span.start.line, tokens[at].span.start.column),
+        None => path.to_owned(),
+    }
+}
+
+fn unknown_function(name: &str, scope: &QueryScope, at: String) -> JobError {
+    let known: Vec<String> = describe_functions(&scope.state)
+        .into_iter()
+        .flat_map(|function| std::iter::once(function.name).chain(function.also))
+        .collect();
+    let error = JobError::at(at, format!("unknown function `{name}`"));
+    match closest_name(name, known.iter().map(String::as_str)) {
+        Some(near) => error.hint(format!("did you mean `{near}`? `sheaf sql --functions` lists all functions")),
+        None => error.hint("`sheaf sql --functions` lists all functions"),
+    }
+}
+
+/// Returns an error if `sql` names a column of an unsupported type. The planner sees such a column as `NULL`.
+fn unsupported_column_error(scope: &QueryScope, sql: &str, path: &str) -> Option<JobError> {
+    let words: BTreeSet<&str> = sql.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+    let mut fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
+    let (field, kind) =
+        fields.find_map(|f| Some((f, f.metadata().get(OPAQUE)?)).filter(|(f, _)| words.contains(f.name().as_str())))?;
+    let error = JobError::at(path, format!("column `{}` has the type {kind}, which is not supported", field.name()));
+    Some(error.hint("flatten it into separate columns before reading the table"))
+}
+
+/// Returns the error for a numeric function that was called with a string.
+fn string_argument_error(function: &str, scope: &QueryScope, path: &str) -> JobError {
+    let fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
+    let texts: Vec<String> = fields.filter(|f| f.data_type().is_string()).map(|f| format!("`{}`", f.name())).take(10).collect();
+    let error =
+        JobError::at(path, format!("{function} expects a number, but got a string; the string columns are {}", texts.join(", ")));
+    error.hint(
+        "cast the column, declare its type in the table's `schema`, or set its null markers with `csv: {null: …}` if the \
+         table is a text file",
+    )
+}
+
+fn column_hint(name: &str, columns: &[&str]) -> String {
+    if columns.contains(&name) {
+        return format!(
+            "a table has a column `{name}`, but it is not in scope here; check that the table is in FROM and that the \
+             qualifier is correct"
+        );
+    }
+    if let Some(same) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
+        return format!("names are case-sensitive: `{same}`");
+    }
+    if let Some(near) = closest_name(name, columns.iter().copied()) {
+        return format!("did you mean `{near}`?");
+    }
+    let mut seen = BTreeSet::new();
+    let columns: Vec<_> = columns.iter().copied().filter(|c| seen.insert(*c)).collect();
+    let shown: Vec<_> = columns.iter().take(40).copied().collect();
+    let more = if columns.len() > shown.len() { ", …" } else { "" };
+    format!("known columns: {}{more}", shown.join(", "))
+}
+
+/// Returns the message of a DataFusion error in Sheaf's style: lower case, without the error kind prefix or a final
+/// period.
+pub fn message(error: &DataFusionError) -> String {
+    let text = match error.find_root() {
+        DataFusionError::Plan(m) | DataFusionError::NotImplemented(m) | DataFusionError::Execution(m) => m.clone(),
+        DataFusionError::SQL(e, _) => e.to_string(),
+        other => other.strip_backtrace(),
+    };
+    normalize_error_message(&text)
+}
+
+/// Normalizes a DataFusion error message that is available only as a string, and replaces known cryptic messages.
+pub fn normalize_error_message(text: &str) -> String {
+    let first = text.split("\nbacktrace:").next().unwrap_or(text).trim();
+    let first = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
+        .iter()
+        .fold(first, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
+    if first.contains("does not support logical expression")
+        && ["Subquery", "Exists", "OuterReference"].iter().any(|name| first.contains(name))
+    {
+        return "a subquery that refers to the outer query in this way is not supported yet: write it as a join, or with a window"
+            .to_owned();
+    }
+    if let Some(function) = first.strip_prefix("[return_type] ").and_then(|t| t.strip_suffix(" not supported for Null")) {
+        return format!("{}(NULL) has no type: write {0}(CAST(NULL AS DOUBLE))", function.to_lowercase());
+    }
+    let compares_duration = first.contains("annot infer common argument type for comparison") && first.contains("Duration(");
+    if compares_duration || first.contains("Only intervals with the same data type are comparable") {
+        return "a difference of timestamps is not a number; compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
+    }
+    if first.contains("Accumulator for (Null") {
+        return "the average of an untyped NULL has no type; use avg(CAST(… AS DOUBLE))".to_owned();
+    }
+    if first.contains("onflicting ordering requirements in aggregate functions") {
+        return "these aggregates cannot have different ORDER BY in one SELECT yet: write \
+                array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a separate subquery"
+            .to_owned();
+    }
+    if let Some((_, found)) = first.split_once("xpected: ), found: ")
+        && let Some(word) = ["UNION", "INTERSECT", "EXCEPT"].into_iter().find(|word| found.to_uppercase().starts_with(*word))
+    {
+        return format!(
+            "expected: ), found: {found}; if a subquery begins with a parenthesis, write (SELECT * FROM ((…) {word} …))"
+        );
+    }
+    let type_mismatch = first.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
+    if let Some((function, _)) = type_mismatch {
+        return format!(
+            "`{function}` of decimals with different precision or scale is not supported yet; apply CAST(… AS DECIMAL(p, \
+             s)) to each argument"
+        );
+    }
+    if let Some(text) = signature_mismatch_message(first) {
+        return text;
+    }
+    if first == "recursion limit exceeded" {
+        return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: move the inner ones into a WITH clause");
+    }
+    let mut chars = first.trim_end_matches('.').chars();
+    match chars.next() {
+        Some(head) if chars.as_str().starts_with(|c: char| c.is_lowercase() || c == ' ') => {
+            head.to_lowercase().chain(chars).collect()
+        }
+        Some(head) => std::iter::once(head).chain(chars).collect(),
+        None => String::new(),
+    }
+}
+
+/// DataFusion's type names, each with the SQL type name to use in a CAST.
+const CASTS: [(&str, &str); 5] =
+    [("Int64", "BIGINT"), ("Float64", "DOUBLE"), ("String", "VARCHAR"), ("Timestamp", "TIMESTAMP"), ("Date", "DATE")];
+
+/// Rewrites the error for a call that matches no signature, to suggest a cast and list the accepted signatures.
+fn signature_mismatch_message(text: &str) -> Option<String> {
+    let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
+    let (call, rest) = rest.split_once("'. You might")?;
+    if call.starts_with("map_extract(") && !call.starts_with("map_extract(Map") {
+        return Some("`element_at` and `map_extract` take a map: write list[1] for the first element of a list".to_owned());
+    }
+    if let Some((_, reason)) = why.split_once("user-defined coercion failed with: ") {
+        // DataFusion reports some arguments of the wrong type as its own bug.
+        let reason =
+            reason.split("\nThis issue was likely caused").next().unwrap_or(reason).trim_start_matches("Internal error: ");
+        return Some(format!("invalid arguments in `{call}`: {}", normalize_error_message(reason)));
+    }
+    let signatures: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();
+    let cast = CASTS.iter().find_map(|(type_name, sql_type)| {
+        let (_, given) = why.split_once(&format!("requires {type_name}, but received "))?;
+        Some(format!("apply CAST(… AS {sql_type}) to the {} argument", given.split_once(" (DataType")?.0))
+    });
+    let remedy =
+        cast.as_deref().unwrap_or("pass arguments that match one of its signatures, using CAST(… AS …) where a type differs");
+    Some(format!("invalid arguments in `{call}`: {remedy}; accepted signatures: {}", signatures.join(", ")))
+}

@@ -1,0 +1,271 @@
+//! Parses SQL and validates it before planning.
+//!
+//! The SQL must be a single SELECT within the limits on length, nesting and table count. It must not contain clauses
+//! that DataFusion's planner would silently ignore.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use super::{dialect_aliases, message, rules, unsupported};
+use datafusion::common::{DFSchema, DataFusionError};
+use datafusion::logical_expr::Expr;
+use datafusion::prelude::SessionContext;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    self, GroupByExpr, LimitClause, ObjectName, SetExpr, SetOperator, SetQuantifier, TableFactor, VisitorMut,
+};
+use sheaf_job::JobError;
+
+use super::catalog::ViewRegistry;
+use super::walk::walk;
+use crate::nesting_limit::MAX_SQL_BYTES;
+use crate::workarounds::{distinct_from_precedence, ignore_nulls_placement};
+use crate::{functions, nesting_limit};
+
+/// The maximum number of table references in a query, counting every use in its views and CTEs.
+pub(super) const MAX_RELATIONS: u64 = 100;
+
+/// Parses `sql`, which must be exactly one SELECT statement.
+pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
+    if sql.len() > MAX_SQL_BYTES {
+        return Err(JobError::at(
+            path,
+            format!("the SQL is {} bytes long, which exceeds the limit of {MAX_SQL_BYTES} bytes", sql.len()),
+        ));
+    }
+    nesting_limit::check(sql, path)?;
+    let mut parser = distinct_from_precedence::parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
+    let mut statements = parser.parse_statements().map_err(|e| syntax_error(sql, message(&e), path))?;
+    let first = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
+    if !statements.is_empty() {
+        return Err(JobError::at(path, "more than one SQL statement").hint("use a single SELECT"));
+    }
+    match first {
+        Statement::Statement(mut inner) if matches!(*inner, ast::Statement::Query(_)) => {
+            distinct_from_precedence::restore(inner.as_mut());
+            Ok(*inner)
+        }
+        other => {
+            let word = other.to_string().split_whitespace().next().unwrap_or("this").to_ascii_uppercase();
+            Err(JobError::at(path, format!("{word} is not allowed")).hint("the SQL must be one SELECT"))
+        }
+    }
+}
+
+/// Parses and plans one expression over the rows of `schema`, with the meaning that it has in a query.
+pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -> Result<Expr, DataFusionError> {
+    let mut parsed = distinct_from_precedence::parser(sql)?.parse_into_expr()?;
+    distinct_from_precedence::restore(&mut parsed.expr);
+    let planned = session.state_ref().read().create_logical_expr_from_sql_expr(parsed, schema)?;
+    rules::enforce_expr_semantics(planned, schema)
+}
+
+/// Returns the error for a syntax error. If the SQL contains `#`, a YAML-style comment is the likely cause, so a hint
+/// is added.
+fn syntax_error(sql: &str, message: String, path: &str) -> JobError {
+    let error = JobError::at(path, message);
+    match sql.contains('#') {
+        true => error.hint("a comment in SQL begins with `--`, not with `#`"),
+        false => error,
+    }
+}
+
+/// The references that a statement contains.
+#[derive(Debug, Default)]
+pub(super) struct StatementReferences {
+    /// Whether the statement reads the current time.
+    pub(super) uses_clock: bool,
+    /// The views that the statement may read.
+    pub(super) views: BTreeSet<String>,
+    /// The number of base table references, counting repeats.
+    pub(super) relations: u64,
+}
+
+/// Collects a statement's references, and rejects syntax that DataFusion would ignore or misinterpret. Also rewrites
+/// FETCH to LIMIT and translates functions from other dialects.
+pub(super) fn inspect(
+    statement: &mut ast::Statement,
+    view_info: &ViewRegistry,
+    path: &str,
+) -> Result<StatementReferences, JobError> {
+    let mut visit = StatementInspector {
+        view_info,
+        uses_clock: false,
+        views: BTreeSet::new(),
+        cte_relations: BTreeMap::new(),
+        defined: Vec::new(),
+        open: vec![0],
+    };
+    if let ControlFlow::Break(what) = walk(statement, &mut visit) {
+        return Err(unsupported(path, what).hint(unsupported::hint(what)));
+    }
+    let relations = visit.open.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
+    if relations > MAX_RELATIONS {
+        let error = JobError::at(path, format!("the query reads {relations} tables, at most {MAX_RELATIONS} are allowed"));
+        return Err(error.hint(
+            "views and WITH queries count each time they are referenced; split the job, or write one of them to files first",
+        ));
+    }
+    Ok(StatementReferences { uses_clock: visit.uses_clock, views: visit.views, relations })
+}
+
+struct StatementInspector<'a> {
+    view_info: &'a ViewRegistry,
+    uses_clock: bool,
+    views: BTreeSet<String>,
+    /// The number of table references of each CTE seen so far, by name. If several CTEs share a name, this is the
+    /// maximum.
+    cte_relations: BTreeMap<String, u64>,
+    /// The address of each query that defines a CTE, with the CTE's name.
+    defined: Vec<(*const ast::Query, String)>,
+    /// The number of table references counted in each query that is being visited.
+    open: Vec<u64>,
+}
+
+impl VisitorMut for StatementInspector<'_> {
+    type Break = &'static str;
+
+    fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<Self::Break> {
+        if let Some(what) = unsupported::unsupported_expression(expr) {
+            return ControlFlow::Break(what);
+        }
+        ignore_nulls_placement::hoist_null_treatment(expr);
+        dialect_aliases::rewrite_dialect_alias(expr);
+        if let ast::Expr::Function(call) = expr {
+            let name = call.name.0.last().and_then(|part| part.as_ident());
+            self.uses_clock |= name.is_some_and(|n| functions::CLOCK_FUNCTIONS.contains(&n.value.to_ascii_lowercase().as_str()));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<Self::Break> {
+        for ast::NamedWindowDefinition(_, window) in &mut select.named_window {
+            if let ast::NamedWindowExpr::WindowSpec(window) = window {
+                dialect_aliases::quote_frame_intervals(window);
+            }
+        }
+        unsupported::unsupported_select_clause(select).map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    }
+
+    fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<Self::Break> {
+        self.open.push(0);
+        if let Some(with) = &query.with {
+            let parts =
+                with.cte_tables.iter().map(|part| (std::ptr::from_ref(part.query.as_ref()), part.alias.name.value.clone()));
+            self.defined.extend(parts);
+        }
+        if let Some(what) = unsupported_clause(query) {
+            return ControlFlow::Break(what);
+        }
+        fetch_as_limit(query)
+    }
+
+    fn post_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<Self::Break> {
+        let count = self.open.pop().unwrap_or_default();
+        let address = std::ptr::from_ref(query);
+        match self.defined.iter().rposition(|(defined, _)| std::ptr::eq(*defined, address)) {
+            Some(i) => {
+                let (_, name) = self.defined.swap_remove(i);
+                let max_count = self.cte_relations.entry(name).or_default();
+                *max_count = count.max(*max_count);
+            }
+            None => self.count(count),
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<Self::Break> {
+        let Some(name) = relation.0.last().and_then(|part| part.as_ident()) else { return ControlFlow::Continue(()) };
+        if self.view_info.contains(&name.value) {
+            self.views.insert(name.value.clone());
+        }
+        let part = self.cte_relations.get(&name.value).copied().unwrap_or_default();
+        self.count(part.max(self.view_info.relations(&name.value)));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Self::Break> {
+        match factor {
+            TableFactor::Table { args: Some(_), .. } | TableFactor::Function { .. } | TableFactor::TableFunction { .. } => {
+                ControlFlow::Break("a table function")
+            }
+            TableFactor::Table { sample: Some(_), .. } | TableFactor::Derived { sample: Some(_), .. } => {
+                ControlFlow::Break(unsupported::TABLESAMPLE)
+            }
+            TableFactor::Table { version, partitions, with_hints, index_hints, .. }
+                if version.is_some() || !partitions.is_empty() || !with_hints.is_empty() || !index_hints.is_empty() =>
+            {
+                ControlFlow::Break("a table hint or version")
+            }
+            other => unsupported::unsupported_table(other).map_or(ControlFlow::Continue(()), ControlFlow::Break),
+        }
+    }
+}
+
+impl StatementInspector<'_> {
+    fn count(&mut self, relations: u64) {
+        if let Some(open) = self.open.last_mut() {
+            *open = open.saturating_add(relations);
+        }
+    }
+}
+
+/// Returns the name of a clause that DataFusion would parse and then ignore, or that might not terminate.
+fn unsupported_clause(query: &ast::Query) -> Option<&'static str> {
+    let select = query.body.as_select();
+    let found = [
+        (!query.locks.is_empty(), "FOR UPDATE"),
+        (query.for_clause.is_some(), "FOR XML, JSON or BROWSE"),
+        (query.settings.is_some(), "SETTINGS"),
+        (query.format_clause.is_some(), "FORMAT"),
+        (query.with.as_ref().is_some_and(|w| w.recursive), "WITH RECURSIVE"),
+        (has_except_or_intersect_all(&query.body), "EXCEPT ALL or INTERSECT ALL"),
+        (select.is_some_and(|s| s.prewhere.is_some()), "PREWHERE"),
+        (select.is_some_and(|s| !s.connect_by.is_empty()), "CONNECT BY"),
+        (select.is_some_and(|s| !s.distribute_by.is_empty()), "DISTRIBUTE BY"),
+        (select.is_some_and(|s| s.value_table_mode.is_some()), "SELECT AS STRUCT or VALUE"),
+        (select.is_some_and(|s| has_group_by_modifier(&s.group_by)), unsupported::GROUP_BY_MODIFIER),
+    ];
+    found.into_iter().find(|(is_present, _)| *is_present).map(|(_, what)| what)
+}
+
+/// Returns whether `body` contains EXCEPT ALL or INTERSECT ALL. DataFusion would not preserve their duplicate counts.
+fn has_except_or_intersect_all(body: &SetExpr) -> bool {
+    match body {
+        SetExpr::SetOperation { op, set_quantifier: SetQuantifier::All | SetQuantifier::AllByName, .. }
+            if *op != SetOperator::Union =>
+        {
+            true
+        }
+        SetExpr::SetOperation { left, right, .. } => has_except_or_intersect_all(left) || has_except_or_intersect_all(right),
+        _ => false,
+    }
+}
+
+fn has_group_by_modifier(group_by: &GroupByExpr) -> bool {
+    match group_by {
+        GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers) => !modifiers.is_empty(),
+    }
+}
+
+/// Rewrites the standard `FETCH FIRST n ROWS ONLY` to `LIMIT n`.
+fn fetch_as_limit(query: &mut ast::Query) -> ControlFlow<&'static str> {
+    let Some(fetch) = query.fetch.take() else { return ControlFlow::Continue(()) };
+    if fetch.with_ties || fetch.percent {
+        return ControlFlow::Break("FETCH with PERCENT or WITH TIES");
+    }
+    let rows = fetch.quantity.unwrap_or_else(|| ast::Expr::value(ast::Value::Number("1".to_owned(), false)));
+    let offset = match query.limit_clause.take() {
+        None => None,
+        Some(LimitClause::LimitOffset { limit: None, offset, limit_by }) if limit_by.is_empty() => offset,
+        Some(_) => return ControlFlow::Break("FETCH together with LIMIT"),
+    };
+    query.limit_clause = Some(LimitClause::LimitOffset { limit: Some(rows), offset, limit_by: Vec::new() });
+    ControlFlow::Continue(())
+}
+
+/// Returns the error for an unsupported feature.
+pub(super) fn unsupported(path: &str, what: &str) -> JobError {
+    let verb = if what.ends_with('s') { "are" } else { "is" };
+    JobError::at(path, format!("{what} {verb} not supported yet"))
+}

@@ -1,0 +1,137 @@
+//! Extracts predicates for partition pruning from the syntax of a query, before any file is opened.
+//!
+//! The analysis is conservative: a construct that it does not recognize disables pruning.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    BinaryOperator, Expr, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor,
+    TableWithJoins, VisitorMut,
+};
+use sheaf_formats::types::ColumnSpec;
+
+use super::walk::walk;
+use super::{SqlView, parse};
+
+/// The name of the file index column that a probe query selects.
+pub(crate) const FILE_INDEX_COLUMN: &str = "number/of/file";
+
+/// One reference to a table in a FROM clause.
+pub(crate) struct TableMention {
+    /// One probe query per predicate on this reference. Each selects [`FILE_INDEX_COLUMN`] from the rows that satisfy
+    /// its predicate.
+    pub(crate) probes: Vec<String>,
+}
+
+/// Returns every reference to `table` in a query and its views, with the predicates on `columns`.
+///
+/// Returns `None` unless each reference is filtered directly by a WHERE clause and lists the columns that it selects.
+/// `*` is allowed only with `has_fixed_schema`, because otherwise it depends on the columns of all files.
+pub(crate) fn find_table_mentions(
+    table: &str,
+    columns: &[ColumnSpec],
+    has_fixed_schema: bool,
+    views: &[SqlView],
+    sql: &str,
+) -> Option<Vec<TableMention>> {
+    if views.iter().any(|view| view.name == table) {
+        return None;
+    }
+    let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, found: Vec::new() };
+    for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
+        walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?;
+    }
+    (finder.reference_count > 0 && finder.reference_count == finder.found.len()).then_some(finder.found)
+}
+
+struct MentionFinder<'l> {
+    table: &'l str,
+    columns: &'l [ColumnSpec],
+    has_fixed_schema: bool,
+    /// The number of references to the table anywhere in the SQL.
+    reference_count: usize,
+    found: Vec<TableMention>,
+}
+
+impl MentionFinder<'_> {
+    fn is_table(&self, name: &ObjectName) -> bool {
+        name.0.last().and_then(|part| part.as_ident()).is_some_and(|ident| ident.value == self.table)
+    }
+
+    /// Returns the probe query for a predicate, or `None` if it has a subquery or names none of the columns.
+    fn probe(&self, table: &TableFactor, condition: &Expr) -> Option<String> {
+        let written = condition.to_string();
+        let names_column = self.columns.iter().any(|column| written.contains(&column.name));
+        if !names_column || walk(&mut condition.clone(), &mut SubqueryDetector).is_break() {
+            return None;
+        }
+        let probe = format!("SELECT \"{FILE_INDEX_COLUMN}\" FROM {table} WHERE {written}");
+        // Not every expression survives printing and parsing, so check the round trip.
+        let Statement::Query(query) = parse::parse(&probe, "").ok()? else { return None };
+        matches!(query.body.as_ref(), SetExpr::Select(reparsed) if reparsed.selection.as_ref() == Some(condition))
+            .then_some(probe)
+    }
+}
+
+impl VisitorMut for MentionFinder<'_> {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        let is_hidden = query.with.iter().flat_map(|with| &with.cte_tables).any(|part| part.alias.name.value == self.table);
+        if is_hidden { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        self.reference_count += usize::from(self.is_table(name));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let is_named = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
+        let names_columns = self.has_fixed_schema || (!select.projection.is_empty() && select.projection.iter().all(is_named));
+        let Some(condition) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
+        for table in select.from.iter().flat_map(directly_filtered_tables) {
+            if let TableFactor::Table { name, alias, args: None, sample: None, .. } = table
+                && self.is_table(name)
+                && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
+            {
+                let probes = conjuncts(condition).into_iter().filter_map(|one| self.probe(table, one)).collect();
+                self.found.push(TableMention { probes });
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// A visitor that stops at the first subquery.
+struct SubqueryDetector;
+
+impl VisitorMut for SubqueryDetector {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, _: &mut Query) -> ControlFlow<()> {
+        ControlFlow::Break(())
+    }
+}
+
+/// Returns the tables whose rows reach the WHERE clause unchanged: no join pads them with nulls or merges their
+/// columns.
+fn directly_filtered_tables(from: &TableWithJoins) -> Vec<&TableFactor> {
+    let mut tables = vec![&from.relation];
+    for join in &from.joins {
+        match &join.join_operator {
+            JoinOperator::Join(JoinConstraint::On(_)) | JoinOperator::Inner(JoinConstraint::On(_)) => tables.push(&join.relation),
+            JoinOperator::Left(JoinConstraint::On(_)) | JoinOperator::LeftOuter(JoinConstraint::On(_)) => {}
+            _ => return Vec::new(),
+        }
+    }
+    tables
+}
+
+fn conjuncts(condition: &Expr) -> Vec<&Expr> {
+    match condition {
+        Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),
+        Expr::Nested(inner) => conjuncts(inner),
+        other => vec![other],
+    }
+}

@@ -1,0 +1,104 @@
+//! Compares the `prepare` SQL of two jobs, to detect columns that are computed differently.
+
+use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
+use sheaf_job::Job;
+
+use super::{parse, select_all_sql};
+
+fn parse_query(sql: &str) -> Option<Box<Query>> {
+    let Ok(Statement::Query(query)) = parse::parse(sql, "prepare") else { return None };
+    Some(query)
+}
+
+fn outermost_select(query: &mut Query) -> Option<&mut Select> {
+    let SetExpr::Select(select) = &mut *query.body else { return None };
+    Some(select)
+}
+
+fn is_column(expr: &Expr, name: &str) -> bool {
+    match expr {
+        Expr::Identifier(ident) => ident.value.eq_ignore_ascii_case(name),
+        Expr::CompoundIdentifier(path) => path.last().is_some_and(|ident| ident.value.eq_ignore_ascii_case(name)),
+        _ => false,
+    }
+}
+
+/// Returns the first of `columns` that job `new` may compute differently from job `old`.
+///
+/// Differences in the outermost WHERE clause, in other columns, in paths and in parameter values are ignored.
+pub fn first_changed_column<'a>(old: &Job, new: &Job, mut columns: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+    let view = |job: &Job, name: &String| {
+        let sql = job.tables.iter().find(|table| table.name == *name)?.sql.as_ref()?;
+        Some(parse_query(sql).map_or_else(|| sql.clone(), |query| query.to_string()))
+    };
+    let same_views = old.tables.iter().all(|table| view(old, &table.name) == view(new, &table.name));
+    // An imported model has no SQL to compare.
+    let (old, new) = (PrepareQueryParts::from_job(old)?, PrepareQueryParts::from_job(new)?);
+    columns.find(|column| !same_views || old.rest != new.rest || old.column_definition(column) != new.column_definition(column))
+}
+
+/// A `prepare` query, split into its outermost SELECT list and the rest, without the outermost WHERE clause.
+struct PrepareQueryParts {
+    list: Vec<SelectItem>,
+    rest: String,
+}
+
+impl PrepareQueryParts {
+    fn from_job(job: &Job) -> Option<Self> {
+        let sql = job.prepare.clone().or_else(|| Some(select_all_sql(&job.tables.last()?.name)))?;
+        let Some(mut query) = parse_query(&sql) else { return Some(Self { list: Vec::new(), rest: sql }) };
+        let list = outermost_select(&mut query).map(|select| {
+            select.selection = None;
+            std::mem::take(&mut select.projection)
+        });
+        Some(Self { list: list.unwrap_or_default(), rest: query.to_string().replace('"', "") })
+    }
+
+    /// Returns the expressions and renames that define a column. The result is empty if the column is passed through
+    /// unchanged.
+    fn column_definition(&self, name: &str) -> Vec<String> {
+        let mut definitions = Vec::new();
+        for item in &self.list {
+            match item {
+                SelectItem::ExprWithAlias { expr, alias } if alias.value.eq_ignore_ascii_case(name) => {
+                    definitions.push(expr.to_string())
+                }
+                SelectItem::UnnamedExpr(expr @ Expr::CompoundIdentifier(_)) if is_column(expr, name) => {
+                    definitions.push(expr.to_string())
+                }
+                SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => {
+                    let replaced = options.opt_replace.iter().flat_map(|replace| &replace.items);
+                    definitions.extend(
+                        replaced
+                            .filter(|item| item.column_name.value.eq_ignore_ascii_case(name))
+                            .map(|item| item.expr.to_string()),
+                    );
+                    definitions.extend(options.opt_rename.iter().map(ToString::to_string));
+                }
+                _ => {}
+            }
+        }
+        definitions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(sql: &str) -> Job {
+        let mut job = Job { prepare: Some(sql.into()), ..Job::named("j") };
+        job.columns.target = Some("y".into());
+        job
+    }
+
+    #[test]
+    fn extra_columns_and_filters_do_not_change_a_column() {
+        let (old, columns) = (job("SELECT *, ln(a) AS b FROM t"), ["a", "b"].map(String::from));
+        let other = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
+        assert_eq!(other("select a, ln(a) b, a * a AS c from t where a > 0"), None);
+        assert_eq!(other("SELECT *, ln(a + 1) AS b FROM t"), Some("b"));
+        assert_eq!(other("SELECT * REPLACE (a * 2 AS a), ln(a) AS b FROM t"), Some("a"));
+        assert_eq!(other("SELECT *, ln(a) AS b FROM (SELECT 2 * a AS a FROM t) t"), Some("a"));
+    }
+}

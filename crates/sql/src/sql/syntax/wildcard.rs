@@ -1,0 +1,120 @@
+//! Expands `*` where DataFusion would ignore a modifier (ILIKE, or REPLACE of a missing column) or would return the
+//! common columns of a join twice.
+
+use arrow::array::{BooleanArray, StringArray};
+use arrow::compute::kernels::comparison::ilike;
+use datafusion::sql::sqlparser::ast::{
+    ExcludeSelectItem, Expr, Ident, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
+};
+
+use super::SyntaxRejection;
+use super::using::FromClauseColumns;
+
+type NamedExpr = (String, Expr);
+
+/// Returns whether `item` is a `*` with a modifier that DataFusion would ignore.
+pub(super) fn is_modified_wildcard(item: &SelectItem) -> bool {
+    match item {
+        SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => has_ilike_or_replace(options),
+        _ => false,
+    }
+}
+
+fn has_ilike_or_replace(options: &WildcardAdditionalOptions) -> bool {
+    options.opt_ilike.is_some() || options.opt_replace.is_some()
+}
+
+/// Returns the SELECT items with `*` expanded. `merged` is true if USING or NATURAL merges columns of the tables.
+pub(super) fn expand(
+    items: Vec<SelectItem>,
+    tables: &FromClauseColumns,
+    merged: bool,
+) -> Result<Vec<SelectItem>, SyntaxRejection> {
+    let mut expanded = Vec::with_capacity(items.len());
+    for item in items {
+        let (columns, options) = match &item {
+            SelectItem::Wildcard(options) if merged || has_ilike_or_replace(options) => {
+                (tables.visible.iter().map(|c| (c.name.clone(), c.expr.clone())).collect(), options)
+            }
+            SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), options)
+                if has_ilike_or_replace(options) =>
+            {
+                (tables.of_table(table).map(|c| (c.name.clone(), c.to_sql_expr())).collect(), options)
+            }
+            _ => {
+                expanded.push(item);
+                continue;
+            }
+        };
+        // Leave RENAME and aliases for DataFusion to reject.
+        match options.opt_rename.is_some() || options.opt_alias.is_some() {
+            true => expanded.push(item),
+            false => expanded.extend(apply_modifiers(columns, options)?.into_iter().map(to_select_item)),
+        }
+    }
+    Ok(expanded)
+}
+
+/// Returns a SELECT item for an expression, with an alias unless it is a plain column.
+pub(super) fn to_select_item((name, expr): NamedExpr) -> SelectItem {
+    match &expr {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => SelectItem::UnnamedExpr(expr),
+        _ => SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) },
+    }
+}
+
+/// Applies the ILIKE, EXCLUDE, EXCEPT and REPLACE modifiers to the columns of a `*`.
+fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOptions) -> Result<Vec<NamedExpr>, SyntaxRejection> {
+    let missing = |columns: &[NamedExpr], name: &str, clause: &str| {
+        let known: Vec<_> = columns.iter().take(40).map(|(name, _)| name.as_str()).collect();
+        (format!("column `{name}` in {clause} is not one of the columns of `*`"), format!("known columns: {}", known.join(", ")))
+    };
+    if let Some(like) = &options.opt_ilike {
+        let matches = match_column_names(&columns, &like.pattern);
+        let mut matches = matches.iter();
+        columns.retain(|_| matches.next().flatten().unwrap_or_default());
+        if columns.is_empty() {
+            return Err((
+                format!("no column name matches ILIKE '{}'", like.pattern),
+                "% matches any sequence of characters, and _ matches one character".to_owned(),
+            ));
+        }
+    }
+    for name in excluded_names(options) {
+        if !columns.iter().any(|(known, _)| *known == name) {
+            return Err(missing(&columns, &name, "EXCLUDE or EXCEPT"));
+        }
+        columns.retain(|(known, _)| *known != name);
+    }
+    for item in options.opt_replace.iter().flat_map(|r| &r.items) {
+        let name = &item.column_name.value;
+        let Some((_, expr)) = columns.iter_mut().find(|(known, _)| known == name) else {
+            return Err(missing(&columns, name, "REPLACE"));
+        };
+        *expr = Expr::Nested(Box::new(item.expr.clone()));
+    }
+    Ok(columns)
+}
+
+fn match_column_names(columns: &[NamedExpr], pattern: &str) -> BooleanArray {
+    let names = StringArray::from_iter_values(columns.iter().map(|(name, _)| name));
+    let none = BooleanArray::from(vec![false; columns.len()]);
+    ilike(&names, &StringArray::new_scalar(pattern)).unwrap_or(none)
+}
+
+fn excluded_names(options: &WildcardAdditionalOptions) -> Vec<String> {
+    let mut names = Vec::new();
+    if let Some(except) = &options.opt_except {
+        names.extend(std::iter::once(&except.first_element).chain(&except.additional_elements).map(|i| i.value.clone()));
+    }
+    let excluded = match &options.opt_exclude {
+        None => &[][..],
+        Some(ExcludeSelectItem::Single(name)) => std::slice::from_ref(name),
+        Some(ExcludeSelectItem::Multiple(excluded)) => excluded,
+    };
+    names.extend(excluded.iter().map(|name| match &name.0[..] {
+        [part] => part.as_ident().map_or_else(|| name.to_string(), |i| i.value.clone()),
+        _ => name.to_string(),
+    }));
+    names
+}

@@ -1,0 +1,74 @@
+//! View dependencies: finds the views that a query reads, directly or indirectly. They must be stored with the query.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
+
+use super::walk::walk;
+use super::{SqlView, parse};
+
+/// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
+/// view counts as a use of that view.
+pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
+    let mut wanted = referenced_names(sql);
+    let mut found = Vec::new();
+    // A view can read only earlier views, so a single backward pass finds them all.
+    for view in views.iter().rev() {
+        if wanted.remove(&view.name) {
+            wanted.extend(referenced_names(&view.sql));
+            found.push(view.clone());
+        }
+    }
+    found.reverse();
+    found
+}
+
+/// Returns the table and view names in `sql`, with their case preserved as sessions do. Returns no names if the SQL
+/// does not parse.
+fn referenced_names(sql: &str) -> BTreeSet<String> {
+    let mut names = RelationNames::default();
+    if let Ok(mut statement) = parse::parse(sql, "") {
+        let _ = walk(&mut statement, &mut names);
+    }
+    names.0
+}
+
+#[derive(Default)]
+struct RelationNames(BTreeSet<String>);
+
+impl VisitorMut for RelationNames {
+    type Break = std::convert::Infallible;
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<Self::Break> {
+        let ident = name.0.last().and_then(|part| part.as_ident());
+        self.0.extend(ident.map(|i| i.value.clone()));
+        ControlFlow::Continue(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_transitive_dependencies_only() {
+        let view =
+            |name: &str, sql: &str| SqlView { name: name.into(), sql: sql.into(), path: String::new(), replaces_existing: false };
+        let views = [
+            view("a", "SELECT * FROM t"),
+            view("b", "SELECT * FROM a"),
+            view("c", "SELECT * FROM t"),
+            view("d", "SELECT * FROM b JOIN u USING (id)"),
+            view("Cheap", "SELECT * FROM c"),
+        ];
+        let names = |sql: &str| view_dependencies(&views, sql).into_iter().map(|v| v.name).collect::<Vec<_>>();
+        assert_eq!(names("SELECT * FROM d"), ["a", "b", "d"]);
+        assert_eq!(names("SELECT * FROM \"c\" WHERE x IN (SELECT x FROM a)"), ["a", "c"]);
+        assert_eq!(names("SELECT * FROM t"), [""; 0]);
+        // Names are case-sensitive, with or without quotes.
+        assert_eq!(names("SELECT * FROM Cheap"), ["c", "Cheap"]);
+        assert_eq!(names("SELECT * FROM \"Cheap\""), ["c", "Cheap"]);
+        assert_eq!(names("SELECT * FROM cheap JOIN A USING (id)"), [""; 0]);
+    }
+}

@@ -1,0 +1,269 @@
+//! Correlated subqueries that aggregate without GROUP BY, and the "count bug".
+//!
+//! Such an aggregate has a row even if no inner row matches, but the join that replaces the subquery has none.
+//! DataFusion 55 compensates for that in the aggregate itself, but not reliably in what is computed from it: HAVING,
+//! `count(*) IS NULL`, EXISTS or a second aggregate (<https://github.com/apache/datafusion/issues/21198>,
+//! <https://github.com/apache/datafusion/issues/24960>).
+//!
+//! This module leaves only the aggregate in the subquery. Everything above it works on at most one row, so it can be
+//! written as expressions of the outer query.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, Spans};
+use datafusion::logical_expr::expr::{AggregateFunction, Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, FetchType, Filter, Join, JoinType, LogicalPlan, Operator, SkipType, Subquery, SubqueryAlias,
+    binary_expr, cast, lit, when,
+};
+
+use crate::sql::rules::subqueries;
+use crate::workarounds::decorrelation::{DuplicateRows, columns, is_correlated, is_simple, lift_predicates, project};
+
+/// The table name of the aggregates of a rewritten lateral subquery.
+const LATERAL: &str = "__lateral";
+
+/// Aggregates that return their argument if there is one row, and null if there is none.
+const IDENTITIES: [&str; 8] = ["any_value", "avg", "bool_and", "bool_or", "max", "median", "min", "sum"];
+
+/// A subquery with at most one row, as expressions over the results of one aggregate node and the outer query.
+struct SingleRow<'a> {
+    aggregate: &'a Aggregate,
+    /// The columns of the subquery. They refer to the aggregate's results by [`result_column`].
+    columns: Vec<Expr>,
+    /// The condition under which the row exists; `None` if it always does.
+    condition: Option<Expr>,
+}
+
+/// Prepares the correlated subquery that `expr` consists of, if any. `outer` is the schema that `expr` reads.
+pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<Expr>> {
+    let (subquery, duplicates) = match &expr {
+        Expr::ScalarSubquery(subquery) => (subquery, DuplicateRows::Matter),
+        Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => (subquery, DuplicateRows::Ignored),
+        _ => return Ok(Transformed::no(expr)),
+    };
+    let plan = Arc::clone(&subquery.subquery);
+    // DataFusion reports a subquery with the wrong number of columns.
+    let fits = plan.schema().fields().len() == 1 || matches!(expr, Expr::Exists(_));
+    if !fits || !is_correlated(&plan) || is_plain_aggregate(&plan, outer) {
+        return Ok(Transformed::no(expr));
+    }
+    let Some(row) = SingleRow::from_plan(&plan)? else {
+        let subquery = subquery_of(lift_predicates(plan.as_ref().clone(), duplicates, outer)?);
+        return Ok(Transformed::yes(match expr {
+            Expr::Exists(exists) => Expr::Exists(Exists { subquery, ..exists }),
+            Expr::InSubquery(is_in) => Expr::InSubquery(InSubquery { subquery, ..is_in }),
+            Expr::SetComparison(comparison) => Expr::SetComparison(SetComparison { subquery, ..comparison }),
+            _ => Expr::ScalarSubquery(subquery),
+        }));
+    };
+    let input = row.lifted_input(outer)?;
+    let result = |index: usize| {
+        let function = row.aggregate.aggr_expr[index].clone().unalias().alias(result_column(index).name);
+        let plan = Aggregate::try_new(Arc::clone(&input), Vec::new(), vec![function])?;
+        Ok(Expr::ScalarSubquery(subquery_of(LogicalPlan::Aggregate(plan))))
+    };
+    let condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &result)).transpose()?;
+    let value = || row.resolve(&row.columns[0], outer, &result);
+    let if_present = |present: Expr, absent: bool| match condition.clone() {
+        Some(condition) => when(condition, present).otherwise(lit(absent)),
+        None => Ok(present),
+    };
+    let rewritten = match expr {
+        Expr::Exists(Exists { negated, .. }) => if_present(lit(!negated), negated)?,
+        Expr::InSubquery(InSubquery { expr, negated, .. }) => {
+            if_present(binary_expr(*expr, if negated { Operator::NotEq } else { Operator::Eq }, value()?), negated)?
+        }
+        Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
+            if_present(binary_expr(*expr, op, value()?), quantifier == SetQuantifier::All)?
+        }
+        _ => null_unless(condition.as_ref(), value()?)?,
+    };
+    Ok(Transformed::yes(rewritten))
+}
+
+/// Prepares the subquery of a lateral join. Other nodes are returned unchanged.
+pub(crate) fn rewrite_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Join(join) = &node else { return Ok(Transformed::no(node)) };
+    let (plan, alias) = match join.right.as_ref() {
+        LogicalPlan::Subquery(subquery) => (&subquery.subquery, None),
+        LogicalPlan::SubqueryAlias(SubqueryAlias { input, alias, .. }) => match input.as_ref() {
+            LogicalPlan::Subquery(subquery) => (&subquery.subquery, Some(alias)),
+            _ => return Ok(Transformed::no(node)),
+        },
+        _ => return Ok(Transformed::no(node)),
+    };
+    let outer = join.left.schema();
+    if !matches!(join.join_type, JoinType::Inner | JoinType::Left) || !is_correlated(plan) || is_plain_aggregate(plan, outer) {
+        return Ok(Transformed::no(node));
+    }
+    if let Some(row) = SingleRow::from_plan(plan)? {
+        return join_single_row(join, &row).map(Transformed::yes);
+    }
+    let mut right = LogicalPlan::Subquery(subquery_of(lift_predicates(plan.as_ref().clone(), DuplicateRows::Matter, outer)?));
+    if let Some(alias) = alias {
+        right = LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(right), alias.clone())?);
+    }
+    Ok(Transformed::yes(LogicalPlan::Join(Join { right: Arc::new(right), ..join.clone() })))
+}
+
+/// Joins the bare aggregate, and evaluates the rest of the subquery and the join condition above that join.
+fn join_single_row(join: &Join, row: &SingleRow<'_>) -> Result<LogicalPlan> {
+    let outer = join.left.schema();
+    let functions = row.aggregate.aggr_expr.iter().enumerate().map(|(i, f)| f.clone().unalias().alias(result_column(i).name));
+    let mut right = LogicalPlan::Aggregate(Aggregate::try_new(row.lifted_input(outer)?, Vec::new(), functions.collect())?);
+    if is_correlated(&right) {
+        right = LogicalPlan::Subquery(subquery_of(right));
+    }
+    let right = Arc::new(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(right), LATERAL)?));
+    let (constraint, nulls) = (JoinConstraint::On, NullEquality::NullEqualsNothing);
+    let bare = Join::try_new(Arc::clone(&join.left), right, Vec::new(), None, JoinType::Inner, constraint, nulls, false)?;
+    let mut plan = LogicalPlan::Join(bare);
+
+    let result = |index: usize| Ok(Expr::Column(result_column(index).with_relation(LATERAL.into())));
+    let values = row.columns.iter().map(|column| row.resolve(column, outer, &result)).collect::<Result<Vec<_>>>()?;
+    let mut condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &result)).transpose()?;
+    for term in join.on.iter().map(|(left, right)| left.clone().eq(right.clone())).chain(join.filter.clone()) {
+        condition = and_optional(condition, substitute(&term, join.right.schema(), &values)?);
+    }
+    // An inner join drops the outer row where the condition fails; a left join pads it with nulls.
+    if let Some(condition) = condition.take_if(|_| join.join_type == JoinType::Inner) {
+        plan = subqueries::rewrite(LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?))?.data;
+    }
+    let mut exprs = columns(&join.left);
+    for (value, (table, field)) in values.into_iter().zip(join.right.schema().iter()) {
+        exprs.push(null_unless(condition.as_ref(), value)?.alias_qualified(table.cloned(), field.name()));
+    }
+    project(plan, exprs)
+}
+
+/// Returns whether a subquery is arithmetic over aggregates of a simple input. DataFusion handles that with one join.
+fn is_plain_aggregate(plan: &LogicalPlan, outer: &DFSchema) -> bool {
+    let LogicalPlan::Projection(projection) = plan else { return false };
+    let LogicalPlan::Aggregate(aggregate) = projection.input.as_ref() else { return false };
+    let is_other = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => call.name() != "calculate",
+        other => !matches!(other, Expr::Alias(_) | Expr::Cast(_) | Expr::Column(_) | Expr::Literal(..)),
+    };
+    let is_arithmetic = |expr: &Expr| expr.any_column_refs() && matches!(expr.exists(|e| Ok(is_other(e))), Ok(false));
+    aggregate.group_expr.is_empty() && projection.expr.iter().all(is_arithmetic) && is_simple(&aggregate.input, &[plan], outer)
+}
+
+impl<'a> SingleRow<'a> {
+    /// Returns `None` for a plan that may have several rows, or that cannot be written as expressions.
+    fn from_plan(plan: &'a LogicalPlan) -> Result<Option<Self>> {
+        let [input] = plan.inputs()[..] else { return Ok(None) };
+        let below =
+            if is_correlated(input) || !matches!(plan, LogicalPlan::Aggregate(_)) { Self::from_plan(input)? } else { None };
+        let Some(mut row) = below else {
+            let LogicalPlan::Aggregate(aggregate) = plan else { return Ok(None) };
+            let columns = (0..aggregate.aggr_expr.len()).map(|index| Expr::Column(result_column(index))).collect();
+            return Ok(aggregate.group_expr.is_empty().then_some(Self { aggregate, columns, condition: None }));
+        };
+        if plan.expressions().iter().any(has_correlated_subquery) {
+            return Ok(None);
+        }
+        let over_row = |expr: &Expr| substitute(&expr.clone().unalias(), input.schema(), &row.columns);
+        match plan {
+            LogicalPlan::Projection(projection) => row.columns = projection.expr.iter().map(over_row).collect::<Result<_>>()?,
+            LogicalPlan::Filter(filter) => {
+                let term = over_row(&filter.predicate)?;
+                row.condition = and_optional(row.condition, term);
+            }
+            LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty() => {
+                let mut results = Vec::new();
+                for (function, field) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
+                    let Expr::AggregateFunction(call) = over_row(function)? else { return Ok(None) };
+                    let Some(result) = aggregate_one_row(call, row.condition.clone())? else { return Ok(None) };
+                    results.push(cast(result, field.data_type().clone()));
+                }
+                (row.columns, row.condition) = (results, None);
+            }
+            LogicalPlan::Limit(limit) => match (limit.get_skip_type()?, limit.get_fetch_type()?) {
+                (SkipType::Literal(0), FetchType::Literal(None | Some(1..))) => {}
+                (SkipType::Literal(_), FetchType::Literal(_)) => row.condition = Some(lit(false)),
+                _ => return Ok(None),
+            },
+            LogicalPlan::SubqueryAlias(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::All(_)) => {}
+            _ => return Ok(None),
+        }
+        Ok(Some(row))
+    }
+
+    /// Returns the input of the aggregate, ready for decorrelation.
+    fn lifted_input(&self, outer: &DFSchema) -> Result<Arc<LogicalPlan>> {
+        lift_predicates(self.aggregate.input.as_ref().clone(), DuplicateRows::Matter, outer).map(Arc::new)
+    }
+
+    /// Turns one of this row's expressions into an expression of the outer query. `result` supplies the aggregates.
+    fn resolve(&self, expr: &Expr, outer: &DFSchema, result: &dyn Fn(usize) -> Result<Expr>) -> Result<Expr> {
+        let resolved = expr.clone().transform_up(|expr| match expr {
+            Expr::Column(column) => match (0..self.aggregate.aggr_expr.len()).find(|index| result_column(*index) == column) {
+                Some(index) => result(index).map(Transformed::yes),
+                None => Ok(Transformed::no(Expr::Column(column))),
+            },
+            Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => Ok(Transformed::yes(Expr::Column(column))),
+            other => Ok(Transformed::no(other)),
+        })?;
+        Ok(resolved.data)
+    }
+}
+
+/// Returns the value of an aggregate over one row that exists under `condition`, or `None` for an unknown aggregate.
+fn aggregate_one_row(call: AggregateFunction, mut condition: Option<Expr>) -> Result<Option<Expr>> {
+    let [argument] = &call.params.args[..] else { return Ok(None) };
+    if let Some(filter) = &call.params.filter {
+        condition = and_optional(condition, filter.as_ref().clone());
+    }
+    let value = null_unless(condition.as_ref(), argument.clone())?;
+    Ok(match call.func.name() {
+        "count" => Some(when(value.is_null(), lit(0_i64)).otherwise(lit(1_i64))?),
+        name => IDENTITIES.contains(&name).then_some(value),
+    })
+}
+
+fn has_correlated_subquery(expr: &Expr) -> bool {
+    let found = expr.exists(|expr| {
+        Ok(match expr {
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => is_correlated(&subquery.subquery),
+            _ => false,
+        })
+    });
+    found.unwrap_or(true)
+}
+
+/// Replaces the columns of `schema` in an expression by `values`, which has one expression per column.
+fn substitute(expr: &Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
+    let replaced = expr.clone().transform_up(|expr| {
+        Ok(match expr.try_as_col().and_then(|column| schema.maybe_index_of_column(column)) {
+            Some(index) => Transformed::yes(values[index].clone()),
+            None => Transformed::no(expr),
+        })
+    })?;
+    Ok(replaced.data)
+}
+
+fn result_column(index: usize) -> Column {
+    Column::new_unqualified(format!("__aggregate_{index}"))
+}
+
+fn subquery_of(plan: LogicalPlan) -> Subquery {
+    Subquery { outer_ref_columns: plan.all_out_ref_exprs(), subquery: Arc::new(plan), spans: Spans::new() }
+}
+
+fn and_optional(first: Option<Expr>, second: Expr) -> Option<Expr> {
+    first.into_iter().chain([second]).reduce(Expr::and)
+}
+
+fn null_unless(condition: Option<&Expr>, value: Expr) -> Result<Expr> {
+    match condition {
+        Some(condition) => when(condition.clone(), value).end(),
+        None => Ok(value),
+    }
+}

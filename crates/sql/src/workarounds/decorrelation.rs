@@ -1,0 +1,245 @@
+//! Prepares correlated subqueries for DataFusion's decorrelation, which turns them into joins.
+//!
+//! DataFusion moves each correlated predicate to the top of the subquery and makes it the join condition. In release 55
+//! that gives wrong rows in several cases:
+//!
+//! * It identifies columns by name, so it confuses an inner column with an outer or inner one of the same name (unreported).
+//! * It moves predicates above window functions, DISTINCT and outer joins, whose results depend on them (unreported), and
+//!   above grouping sets (<https://github.com/apache/datafusion/issues/25519>).
+//! * For `CAST(inner AS …) = outer` it groups by the column instead of the cast, which multiplies outer rows (unreported).
+//!
+//! This module therefore moves the predicates itself. It computes their inner operands as key columns with unique names,
+//! and adds the keys to every GROUP BY and PARTITION BY on the way up. DataFusion then only sees one filter at the top.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::logical_expr::expr::BinaryExpr;
+use datafusion::logical_expr::utils::{conjunction, find_out_reference_exprs, split_conjunction};
+use datafusion::logical_expr::{
+    Aggregate, Distinct, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Window,
+};
+
+use crate::sql::rules::reject;
+use crate::sql::rules::subqueries::contains_subquery;
+
+/// Specifies whether duplicate rows of a subquery affect its consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DuplicateRows {
+    /// Duplicates change the result, as for an aggregate or a lateral join.
+    Matter,
+    /// Duplicates have no effect, as for IN and EXISTS.
+    Ignored,
+}
+
+/// Returns whether a plan refers to the outer query. Lateral subqueries inside it have an outer query of their own.
+pub(crate) fn is_correlated(plan: &LogicalPlan) -> bool {
+    !matches!(plan, LogicalPlan::Subquery(_)) && (plan.contains_outer_reference() || plan.inputs().into_iter().any(is_correlated))
+}
+
+/// Returns whether DataFusion decorrelates a plan correctly as it is: projections over one filter, without name clashes.
+/// `above` lists the nodes between the plan and the top of its subquery, and `outer` is the schema of the outer query.
+pub(crate) fn is_simple(plan: &LogicalPlan, above: &[&LogicalPlan], outer: &DFSchema) -> bool {
+    let filter = match plan {
+        LogicalPlan::Projection(projection) => return is_simple(&projection.input, &[above, &[plan]].concat(), outer),
+        LogicalPlan::Filter(filter) if !is_correlated(&filter.input) => filter,
+        _ => return false,
+    };
+    let mut terms = split_conjunction(&filter.predicate);
+    terms.retain(|term| term.contains_outer());
+    let keys: Vec<&Column> = terms.iter().flat_map(|term| term.column_refs()).collect();
+    let is_computed = |term: &&Expr| inner_operand(term).is_some_and(|operand| !matches!(operand, Expr::Column(_)));
+    let is_shadowed =
+        |expr: &Expr| matches!(expr, Expr::OuterReferenceColumn(_, column) if filter.input.schema().has_column(column));
+    let clashes = |key: &&Column| {
+        let has_same_name = |expr: &Expr| expr.qualified_name().1 == key.name && expr.try_as_col() != Some(*key);
+        keys.iter().any(|other| other.name == key.name && other != key)
+            || outer.iter().any(|(table, field)| table.is_none() && *field.name() == key.name)
+            || above.iter().any(|node| node.expressions().iter().any(has_same_name))
+    };
+    !terms.iter().any(is_computed)
+        && !find_out_reference_exprs(&filter.predicate).iter().any(is_shadowed)
+        && !keys.iter().any(clashes)
+}
+
+/// Returns an equivalent plan whose correlated predicates DataFusion can turn into a join condition, or an error if
+/// moving them would change the result. A plan that DataFusion rejects by itself is returned unchanged.
+pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, outer: &DFSchema) -> Result<LogicalPlan> {
+    if !is_correlated(&plan) || is_simple(&plan, &[], outer) || is_rejected_later(&plan) {
+        return Ok(plan);
+    }
+    // A subquery has fewer nodes than any query that contains it, so nested subqueries get different key names.
+    let mut nodes = 0;
+    plan.apply_with_subqueries(|_| {
+        nodes += 1;
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let lifted = KeyNamer { nodes, keys: 0 }.lift(&plan, duplicates)?;
+    let Some(predicate) = conjunction(lifted.predicates) else { return Ok(plan) };
+    let filter = LogicalPlan::Filter(Filter::try_new(predicate, Arc::new(lifted.plan))?);
+    project(filter, columns(&plan))
+}
+
+/// Returns whether a reference to the outer query is in a place where DataFusion does not decorrelate it.
+fn is_rejected_later(plan: &LogicalPlan) -> bool {
+    let here = match plan {
+        _ if !is_correlated(plan) => return false,
+        LogicalPlan::Filter(filter) => {
+            split_conjunction(&filter.predicate).into_iter().any(|term| term.contains_outer() && contains_subquery(term))
+        }
+        LogicalPlan::Limit(_) | LogicalPlan::Union(_) => true,
+        other => other.contains_outer_reference(),
+    };
+    here || plan.inputs().into_iter().any(is_rejected_later)
+}
+
+/// Returns the inner operand of an equality between the inner and the outer query.
+fn inner_operand(term: &Expr) -> Option<&Expr> {
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::IsNotDistinctFrom, right }) = term else { return None };
+    let is_pair = |inner: &Expr, outer: &Expr| inner.any_column_refs() && !inner.contains_outer() && !outer.any_column_refs();
+    [(left, right), (right, left)].into_iter().find(|(inner, outer)| is_pair(inner, outer)).map(|(inner, _)| inner.as_ref())
+}
+
+/// A plan without its correlated predicates.
+struct LiftedPlan {
+    /// Has the columns of the original plan and the keys.
+    plan: LogicalPlan,
+    /// The predicates, in terms of the keys and the outer query.
+    predicates: Vec<Expr>,
+    keys: Vec<Expr>,
+    /// Whether each outer row selects at most one combination of key values.
+    selects_one_group: bool,
+}
+
+/// Names the key columns of one subquery.
+struct KeyNamer {
+    nodes: usize,
+    keys: usize,
+}
+
+impl KeyNamer {
+    fn lift(&mut self, plan: &LogicalPlan, duplicates: DuplicateRows) -> Result<LiftedPlan> {
+        let mut lifted = LiftedPlan { plan: plan.clone(), predicates: Vec::new(), keys: Vec::new(), selects_one_group: true };
+        if !is_correlated(plan) {
+            return Ok(lifted);
+        }
+        let counts_rows = match plan {
+            LogicalPlan::Aggregate(aggregate) => !aggregate.aggr_expr.is_empty(),
+            other => matches!(other, LogicalPlan::Window(_)),
+        };
+        let duplicates = if counts_rows { DuplicateRows::Matter } else { duplicates };
+        let mut inputs = Vec::new();
+        for input in plan.inputs() {
+            let below = self.lift(input, duplicates)?;
+            lifted.predicates.extend(below.predicates);
+            lifted.keys.extend(below.keys);
+            lifted.selects_one_group &= below.selects_one_group;
+            inputs.push(below.plan);
+        }
+        let can_group = lifted.selects_one_group || duplicates == DuplicateRows::Ignored;
+        if let Some(obstacle) = obstacle(plan, can_group) {
+            return reject(
+                format!("a subquery that refers to the outer query below {obstacle} is not supported yet"),
+                "write it as a join with a subquery that does not refer to the outer query",
+            );
+        }
+        lifted.plan = match plan {
+            LogicalPlan::Filter(filter) => self.lift_filter(&filter.predicate, inputs.remove(0), &mut lifted)?,
+            other => with_keys(other, inputs, &lifted.keys)?,
+        };
+        Ok(lifted)
+    }
+
+    /// Moves the correlated terms of a predicate into `lifted`, and returns the filtered input with their keys.
+    fn lift_filter(&mut self, predicate: &Expr, input: LogicalPlan, lifted: &mut LiftedPlan) -> Result<LogicalPlan> {
+        let (correlated, local): (Vec<&Expr>, Vec<&Expr>) =
+            split_conjunction(predicate).into_iter().partition(|e| e.contains_outer());
+        let mut exprs = columns(&input);
+        for term in correlated {
+            let operand = inner_operand(term);
+            lifted.selects_one_group &= operand.is_some() || !term.any_column_refs();
+            let over_keys = term.clone().transform_down(|expr| {
+                if Some(&expr) != operand && !matches!(expr, Expr::Column(_)) {
+                    return Ok(Transformed::no(expr));
+                }
+                self.keys += 1;
+                let name = format!("__key_{}_{}", self.nodes, self.keys);
+                exprs.push(expr.alias(&name));
+                let key = Expr::Column(Column::new_unqualified(name));
+                lifted.keys.push(key.clone());
+                Ok(Transformed::new(key, true, TreeNodeRecursion::Jump))
+            })?;
+            lifted.predicates.push(over_keys.data);
+        }
+        let filtered = match conjunction(local.into_iter().cloned()) {
+            Some(local) => LogicalPlanBuilder::from(input).filter(local)?.build()?,
+            None => input,
+        };
+        project(filtered, exprs)
+    }
+}
+
+/// Returns a description of the operator if predicates cannot be moved above it. `can_group` is true if it may be
+/// evaluated per key value.
+fn obstacle(plan: &LogicalPlan, can_group: bool) -> Option<&'static str> {
+    match plan {
+        LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr[..] {
+            [] => Some("an aggregate that is joined, grouped or ranked again"),
+            [Expr::GroupingSet(_)] => Some("ROLLUP, CUBE or GROUPING SETS"),
+            _ => (!can_group).then_some("GROUP BY, by a condition other than `=`,"),
+        },
+        LogicalPlan::Distinct(Distinct::All(_)) => (!can_group).then_some("DISTINCT, by a condition other than `=`,"),
+        LogicalPlan::Distinct(Distinct::On(_)) => Some("DISTINCT ON"),
+        LogicalPlan::Window(_) => (!can_group).then_some("a window function, by a condition other than `=`,"),
+        LogicalPlan::Join(join) => {
+            let is_preserved = match join.join_type {
+                JoinType::Inner => true,
+                JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => !is_correlated(&join.right),
+                JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => !is_correlated(&join.left),
+                JoinType::Full => false,
+            };
+            (!is_preserved).then_some("an outer join, a semi join, INTERSECT or EXCEPT")
+        }
+        _ => None,
+    }
+}
+
+/// Rebuilds an operator over inputs that have key columns, so that it works per key value and passes the keys on.
+fn with_keys(plan: &LogicalPlan, mut inputs: Vec<LogicalPlan>, keys: &[Expr]) -> Result<LogicalPlan> {
+    match plan {
+        LogicalPlan::Projection(projection) => project(inputs.remove(0), [&projection.expr[..], keys].concat()),
+        LogicalPlan::SubqueryAlias(alias) => {
+            let renamed = columns(&alias.input).into_iter().zip(alias.schema.iter());
+            let renamed = renamed.map(|(column, (table, field))| column.alias_qualified(table.cloned(), field.name()));
+            project(inputs.remove(0), renamed.chain(keys.iter().cloned()).collect())
+        }
+        LogicalPlan::Aggregate(aggregate) => {
+            let groups = [&aggregate.group_expr[..], keys].concat();
+            Aggregate::try_new(Arc::new(inputs.remove(0)), groups, aggregate.aggr_expr.clone()).map(LogicalPlan::Aggregate)
+        }
+        LogicalPlan::Window(window) => {
+            let per_key = |expr: &Expr| match expr.clone().unalias() {
+                Expr::WindowFunction(mut call) => {
+                    call.params.partition_by = [keys, &call.params.partition_by[..]].concat();
+                    Expr::WindowFunction(call).alias(expr.schema_name().to_string())
+                }
+                _ => expr.clone(),
+            };
+            Window::try_new(window.window_expr.iter().map(per_key).collect(), Arc::new(inputs.remove(0))).map(LogicalPlan::Window)
+        }
+        // There is no LIMIT above it, so the order has no meaning.
+        LogicalPlan::Sort(_) => Ok(inputs.remove(0)),
+        other => other.with_new_exprs(other.expressions(), inputs),
+    }
+}
+
+/// Returns a reference to each column of a plan.
+pub(crate) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().iter().map(Expr::from).collect()
+}
+
+/// Returns a projection with exactly these expressions.
+pub(crate) fn project(input: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
+}

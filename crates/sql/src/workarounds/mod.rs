@@ -1,0 +1,23 @@
+//! Workarounds for defects in DataFusion.
+//!
+//! docs/internals/upstream-workarounds.md lists each defect with its upstream issue, and with the test in
+//! `tests/upstream` that fails once DataFusion has fixed it.
+
+pub(crate) mod aggregate_name_collisions;
+pub(crate) mod cast_unwrapping;
+pub(crate) mod correlated_aggregates;
+pub(crate) mod decorrelation;
+pub(crate) mod distinct_from_precedence;
+pub(crate) mod distribution_requirements;
+pub(crate) mod empty_grouping_sets;
+pub(crate) mod functional_dependencies;
+pub(crate) mod ignore_nulls_placement;
+pub(crate) mod keep_cast;
+pub(crate) mod null_fields;
+pub(crate) mod null_struct_fields;
+pub(crate) mod percentile_cont;
+pub(crate) mod pushdown_guards;
+pub(crate) mod require_single_partition;
+pub(crate) mod reset_equivalence_properties;
+pub(crate) mod to_timestamp;
+pub mod window_ignore_nulls;

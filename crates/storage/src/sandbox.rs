@@ -1,0 +1,312 @@
+//! Path sandboxing: an `ObjectStore` wrapper that allows access only to some local directories or bucket prefixes.
+//!
+//! Every call is checked, and symlinks are resolved before the check. This is the last line of defense: it applies no
+//! matter how the caller obtained the path.
+
+use std::fmt;
+use std::path::{Path as FsPath, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
+};
+
+/// The locations that a [`SandboxedStore`] may access.
+#[derive(Debug, Clone)]
+pub(crate) enum AllowedRoots {
+    /// Local directories, as canonical paths.
+    Directories(Arc<[PathBuf]>),
+    /// Key prefixes of one bucket.
+    Prefixes(Arc<[Path]>),
+}
+
+/// An object store that rejects every path outside its allowed roots.
+#[derive(Debug, Clone)]
+pub(crate) struct SandboxedStore {
+    inner: Arc<dyn ObjectStore>,
+    roots: AllowedRoots,
+}
+
+impl fmt::Display for SandboxedStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "confined {}", self.inner)
+    }
+}
+
+impl SandboxedStore {
+    /// Creates a local file system store that is restricted to the given directories, which must be canonical paths.
+    pub(crate) fn local(directories: Vec<PathBuf>) -> Self {
+        Self { inner: Arc::new(LocalFileSystem::new()), roots: AllowedRoots::Directories(directories.into()) }
+    }
+
+    /// Restricts the store of one bucket to the given key prefixes.
+    pub(crate) fn bucket(inner: Arc<dyn ObjectStore>, prefixes: Vec<Path>) -> Self {
+        Self { inner, roots: AllowedRoots::Prefixes(prefixes.into()) }
+    }
+
+    /// Returns a permission error if the location is outside the allowed roots.
+    fn check_allowed(&self, location: &Path) -> Result<()> {
+        let allowed = match &self.roots {
+            AllowedRoots::Directories(folders) => resolve_within(folders, &local_path(location)?).is_some(),
+            AllowedRoots::Prefixes(prefixes) => prefixes.iter().any(|p| location.prefix_matches(p)),
+        };
+        if allowed { Ok(()) } else { Err(permission_denied(location)) }
+    }
+
+    /// Checks that the location is allowed and, if it is local, that it is a regular file. Reading a device or a pipe
+    /// could block or return different data each time.
+    fn check_read(&self, location: &Path) -> Result<()> {
+        self.check_allowed(location)?;
+        if let AllowedRoots::Directories(_) = self.roots
+            && let Ok(meta) = std::fs::metadata(local_path(location)?)
+            && !meta.is_file()
+        {
+            let source = format!("{location} is not a regular file").into();
+            return Err(Error::NotFound { path: location.to_string(), source });
+        }
+        Ok(())
+    }
+}
+
+fn permission_denied(location: &Path) -> Error {
+    Error::PermissionDenied { path: location.to_string(), source: "outside the allowed folders".into() }
+}
+
+fn local_path(location: &Path) -> Result<PathBuf> {
+    LocalFileSystem::new().path_to_filesystem(location)
+}
+
+/// Returns the canonical form of `path` if it is inside one of the directories. The path does not have to exist.
+pub(crate) fn resolve_within(directories: &[PathBuf], path: &FsPath) -> Option<PathBuf> {
+    let canonical = canonicalize_existing_prefix(path)?;
+    directories.iter().any(|f| canonical.starts_with(f)).then_some(canonical)
+}
+
+/// Resolves symlinks in the existing part of the path and appends the rest. Returns `None` if the path cannot be
+/// resolved.
+fn canonicalize_existing_prefix(path: &FsPath) -> Option<PathBuf> {
+    let (mut missing, mut retries) = (Vec::new(), 0);
+    let mut existing = path;
+    loop {
+        if let Ok(mut found) = std::fs::canonicalize(existing) {
+            found.extend(missing.iter().rev());
+            return Some(found);
+        }
+        match std::fs::symlink_metadata(existing) {
+            Err(_) => {
+                missing.push(existing.file_name()?.to_owned());
+                existing = existing.parent()?;
+            }
+            // A write would follow a dangling symlink, so a path that cannot be resolved is rejected.
+            Ok(meta) if meta.is_symlink() || retries == MAX_CANONICALIZE_RETRIES => return None,
+            // The path was created concurrently, for example by another job that writes the same object. Try again.
+            Ok(_) => retries += 1,
+        }
+    }
+}
+
+/// Maximum number of retries for a path that exists but cannot be canonicalized.
+const MAX_CANONICALIZE_RETRIES: u32 = 8;
+
+/// The result of listing a local directory recursively.
+#[derive(Debug, Default)]
+pub(crate) struct DirectoryListing {
+    /// The files, in byte order. Symlinks in their paths are not resolved.
+    pub(crate) files: Vec<Path>,
+    /// Symlinks that point outside the allowed directories: the path of each link, and whether it points to a
+    /// directory.
+    pub(crate) escaping_links: Vec<(Path, bool)>,
+    /// Staging files of writes that are in progress or were interrupted.
+    pub(crate) staging_files: Vec<PathBuf>,
+}
+
+/// Returns whether a file is a staging file (`NAME#1`, `NAME#2`, ...), which `LocalFileSystem` writes before it renames
+/// the file to `NAME`. Such a file cannot be accessed as an object. A process that is killed during a write leaves one
+/// behind.
+fn is_staging_file(path: &FsPath) -> bool {
+    let name = path.file_name().map(|name| name.to_string_lossy());
+    let digits = name.as_deref().and_then(|name| name.split_once('#')).map(|(_, digits)| digits);
+    digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
+}
+
+/// Maximum number of directories visited by one listing. Symlinks can make a directory reachable by very many paths.
+const MAX_DIRECTORIES: usize = 100_000;
+
+/// Lists the files under `prefix` recursively, following symlinks that stay inside the allowed directories.
+///
+/// Hidden entries are skipped. A file that is reachable by two paths is listed twice. A link to an ancestor directory
+/// is not followed.
+pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<DirectoryListing> {
+    let start = local_path(prefix)?;
+    let Some(real) = resolve_within(allowed, &start) else { return Err(symlink_escape_error(&start)) };
+    let (mut found, mut visited) = (DirectoryListing::default(), 0);
+    let mut pending = vec![(start, vec![real])];
+    while let Some((directory, ancestors)) = pending.pop() {
+        visited += 1;
+        if visited > MAX_DIRECTORIES {
+            return Err(local_store_error(std::io::Error::other(format!(
+                "cannot list {prefix}: it has more than {MAX_DIRECTORIES} subdirectories"
+            ))));
+        }
+        for path in visible_entries(&directory)? {
+            // Skip dangling symlinks.
+            let Ok(meta) = std::fs::metadata(&path) else { continue };
+            match resolve_within(allowed, &path) {
+                None => found.escaping_links.push((Path::from_absolute_path(&path)?, meta.is_dir())),
+                Some(real) if meta.is_dir() && !ancestors.contains(&real) => {
+                    let ancestors = ancestors.iter().cloned().chain([real]).collect();
+                    pending.push((path, ancestors));
+                }
+                Some(_) if meta.is_file() && is_staging_file(&path) => found.staging_files.push(path),
+                Some(_) if meta.is_file() => found.files.push(Path::from_absolute_path(&path)?),
+                Some(_) => {}
+            }
+        }
+    }
+    found.files.sort();
+    Ok(found)
+}
+
+/// Returns the sorted entries of a directory, without hidden ones. A missing directory has no entries.
+fn visible_entries(directory: &FsPath) -> Result<Vec<PathBuf>> {
+    let entries = match std::fs::read_dir(directory) {
+        Ok(entries) => entries,
+        Err(e) if matches!(e.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => return Ok(Vec::new()),
+        Err(e) => return Err(local_store_error(e)),
+    };
+    let mut paths = Vec::new();
+    for entry in entries {
+        let entry = entry.map_err(local_store_error)?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            paths.push(entry.path());
+        }
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+fn symlink_escape_error(path: &FsPath) -> Error {
+    let source = "a symlink leads out of the allowed folders".into();
+    Error::PermissionDenied { path: path.display().to_string(), source }
+}
+
+fn local_store_error(source: std::io::Error) -> Error {
+    Error::Generic { store: "LocalFileSystem", source: Box::new(source) }
+}
+
+#[async_trait]
+impl ObjectStore for SandboxedStore {
+    async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
+        self.check_allowed(location)?;
+        self.inner.put_opts(location, payload, opts).await
+    }
+
+    async fn put_multipart_opts(&self, location: &Path, opts: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
+        self.check_allowed(location)?;
+        self.inner.put_multipart_opts(location, opts).await
+    }
+
+    async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        self.check_read(location)?;
+        self.inner.get_opts(location, options).await
+    }
+
+    fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let guard = self.clone();
+        let checked = locations.map(move |location| {
+            let location = location?;
+            guard.check_allowed(&location)?;
+            Ok(location)
+        });
+        self.inner.delete_stream(checked.boxed())
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let prefix = prefix.cloned().unwrap_or_default();
+        if let Err(e) = self.check_allowed(&prefix) {
+            return futures::stream::once(async { Err(e) }).boxed();
+        }
+        let AllowedRoots::Directories(folders) = &self.roots else { return self.inner.list(Some(&prefix)) };
+        let (folders, inner) = (Arc::clone(folders), Arc::clone(&self.inner));
+        let files = async move {
+            let walked = tokio::task::spawn_blocking(move || walk_directory(&folders, &prefix)).await??;
+            match walked.escaping_links.first() {
+                None => Ok(futures::stream::iter(walked.files.into_iter().map(Ok::<_, Error>))),
+                Some((link, _)) => Err(symlink_escape_error(&local_path(link)?)),
+            }
+        };
+        let metas = futures::stream::once(files).try_flatten();
+        metas.try_filter_map(move |path| head_if_exists(Arc::clone(&inner), path)).boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        let prefix = prefix.cloned().unwrap_or_default();
+        self.check_allowed(&prefix)?;
+        let mut listed = self.inner.list_with_delimiter(Some(&prefix)).await?;
+        listed.objects.retain(|meta| self.check_allowed(&meta.location).is_ok());
+        listed.common_prefixes.retain(|path| self.check_allowed(path).is_ok());
+        Ok(listed)
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.check_read(from)?;
+        self.check_allowed(to)?;
+        self.inner.copy_opts(from, to, options).await
+    }
+
+    async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
+        self.check_read(from)?;
+        self.check_allowed(to)?;
+        self.inner.rename_opts(from, to, options).await
+    }
+}
+
+/// Returns the metadata of a listed file, or `None` if it has been deleted since.
+async fn head_if_exists(inner: Arc<dyn ObjectStore>, path: Path) -> Result<Option<ObjectMeta>> {
+    match inner.head(&path).await {
+        Ok(meta) => Ok(Some(meta)),
+        Err(Error::NotFound { .. }) => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn concurrently_created_and_deleted_path_stays_allowed() {
+        let folder = tempfile::tempdir().unwrap();
+        let roots = [folder.path().canonicalize().unwrap()];
+        let (object, done) = (roots[0].join("object"), AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    std::fs::write(&object, "").unwrap();
+                    std::fs::remove_file(&object).unwrap();
+                }
+            });
+            let lost = (0..20_000).filter(|_| resolve_within(&roots, &object).as_ref() != Some(&object)).count();
+            done.store(true, Ordering::Relaxed);
+            assert_eq!(lost, 0);
+        });
+    }
+
+    #[test]
+    fn dangling_symlinks_are_rejected() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink("nowhere", root.join("link")).unwrap();
+        assert_eq!(resolve_within(std::slice::from_ref(&root), &root.join("link")), None);
+        assert_eq!(resolve_within(std::slice::from_ref(&root), &root.join("link/below")), None);
+        assert_eq!(resolve_within(std::slice::from_ref(&root), &root.join("a/b")), Some(root.join("a/b")));
+    }
+}

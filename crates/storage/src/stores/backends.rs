@@ -1,0 +1,86 @@
+//! Object store backends and their shared settings. To add a backend, write one module and list it in [`BACKENDS`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{azure, gcs, s3, web};
+
+/// An object store backend, which is selected by the URL scheme of a location.
+pub(super) struct StoreBackend {
+    /// The scheme of canonical locations.
+    pub(super) scheme: &'static str,
+    /// Other URL schemes that are accepted for it.
+    pub(super) scheme_aliases: &'static [&'static str],
+    /// Whether it is a plain web server: locations are percent-encoded URLs, and files can be read but not listed or
+    /// written.
+    pub(super) is_web: bool,
+    /// Opens a bucket, container or server by its name.
+    pub(super) open: fn(place: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult,
+}
+
+/// A store, or a message that explains why its settings are invalid.
+pub(super) type OpenStoreResult = Result<Arc<dyn ObjectStore>, String>;
+
+/// All backends.
+pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::KIND, &gcs::KIND, &azure::KIND, &web::HTTPS, &web::HTTP];
+
+/// Returns the backend for a URL scheme.
+pub(super) fn backend_for_scheme(scheme: &str) -> Option<&'static StoreBackend> {
+    BACKENDS.iter().copied().find(|kind| kind.scheme == scheme || kind.scheme_aliases.contains(&scheme))
+}
+
+/// A function that looks up an environment variable.
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The connection settings and credentials of a store. Each backend defines its own keys.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct StoreSettings(BTreeMap<String, Value>);
+
+impl fmt::Debug for StoreSettings {
+    /// Shows only the keys, because the values may be secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+impl StoreSettings {
+    /// Returns settings that take the credentials from the environment.
+    pub(super) fn from_environment() -> Self {
+        Self(BTreeMap::from([("credentials".to_owned(), Value::from("environment"))]))
+    }
+
+    /// Deserializes the settings into a backend's type. The error for an unknown key names it.
+    pub(super) fn parse_as<T: DeserializeOwned>(&self) -> Result<T, String> {
+        serde_json::from_value(Value::Object(self.0.clone().into_iter().collect())).map_err(|e| e.to_string())
+    }
+}
+
+/// The source of credentials that are not given in the settings. Without credentials, requests are unsigned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum CredentialSource {
+    /// Environment variables and the configuration files of the cloud provider's tools.
+    Environment,
+    /// The role of this machine or container, from the cloud's metadata service. The instance metadata service is never
+    /// queried without this setting.
+    Role,
+}
+
+/// Returns the retry policy for transient failures.
+pub(super) fn retry_config() -> RetryConfig {
+    RetryConfig { max_retries: 8, retry_timeout: Duration::from_secs(180), ..RetryConfig::default() }
+}
+
+/// Returns the HTTP options of all backends. The request timeout is disabled because [`super::idle_timeout`] replaces
+/// it.
+pub(super) fn client_options(allow_http: bool) -> ClientOptions {
+    ClientOptions::new().with_allow_http(allow_http).with_timeout_disabled()
+}

@@ -1,0 +1,97 @@
+//! Fault tolerance of iterative learners. After a killed worker, a joining worker and a killed coordinator, the model
+//! must equal that of an undisturbed run on one worker. Trees are covered by `trees_reproducibility`.
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::path::Path;
+
+use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
+
+const ROWS: usize = 6000;
+
+/// The name, target and learner of each job: a network with synchronous mini-batches, a network with local SGD, k-means
+/// run to convergence, and multiclass logistic regression.
+#[rustfmt::skip]
+const JOBS: &[(&str, &str, &str)] = &[
+    ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, \
+         early_stopping: {rounds: 4}"),
+    ("averaged", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 96, learning_rate: 0.02, local_steps: 4, \
+         replicas: 6, optimizer: adamw, schedule: cosine"),
+    ("clusters", "label", "algorithm: kmeans, k: 40, tolerance: 0"),
+    ("classes", "tier", "algorithm: logistic_regression, task: multiclass, l1: 0.0001, tolerance: 1e-5, max_iterations: 60"),
+];
+
+fn write_jobs(folder: &Path) {
+    write_parts(&folder.join("data"), 11, ROWS);
+    for (name, target, train) in JOBS {
+        // Networks accept string and categorical columns directly.
+        let features = if train.contains("mlp") { "[]" } else { "[{one_hot: [city, zone]}, {standardize: [amount, age]}]" };
+        let text = format!(
+            "version: 1
+name: {name}
+seed: 3
+shard_rows: 64
+tables: {{rows: data/}}
+prepare: |
+  SELECT id, amount, age, city, id % 7 AS zone, {target} FROM
+    (SELECT *, CASE WHEN price < 1 THEN 'low' WHEN price < 2.5 THEN 'mid' WHEN price < 4 THEN 'high' ELSE 'top' END AS tier FROM rows)
+  WHERE city IS NOT NULL AND amount IS NOT NULL AND age IS NOT NULL
+columns: {{target: {target}, key: id, categorical: zone}}
+split: {{by: random, test: 0.2, validation: 0.1}}
+features: {features}
+train: {{{train}}}
+publish: {{model: {name}}}
+"
+        );
+        std::fs::write(folder.join(format!("{name}.yaml")), text).unwrap();
+    }
+}
+
+fn create_sheaf() -> SheafRunner {
+    let sheaf = SheafRunner::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
+    write_jobs(sheaf.folder());
+    sheaf
+}
+
+fn assert_recovers(file: &str) {
+    let undisturbed = create_sheaf().run_job(file, "store", &["--workers", "1"]).sha256();
+    let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&["--checkpoint-every", "200ms"]);
+    let mut cluster = TestCluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
+    write_jobs(cluster.folder());
+    assert_eq!(cluster.train_through_faults(file, [8, 20]), undisturbed);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "full tier"]
+fn mini_batch_training_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("batches.yaml");
+}
+
+#[test]
+fn kmeans_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("clusters.yaml");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn multiclass_regression_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("classes.yaml");
+}
+
+#[test]
+fn local_sgd_survives_a_kill_a_join_and_a_restart() {
+    assert_recovers("averaged.yaml");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn little_memory_and_more_workers_change_nothing() {
+    let sheaf = create_sheaf();
+    for file in ["batches.yaml", "averaged.yaml"] {
+        let result = sheaf.run_job(file, "one", &["--workers", "1"]);
+        let auc = result.json()["metrics"]["test"]["auc"].as_f64().unwrap();
+        assert!(auc > 0.65, "{file}: the network's AUC is too low: {auc}");
+        let other = sheaf.run_job(file, "three", &["--workers", "3", "--threads", "2", "--memory", "64KiB", "--paranoid"]);
+        assert_eq!(other.sha256(), result.sha256(), "{file}");
+    }
+}

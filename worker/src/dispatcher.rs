@@ -1,0 +1,447 @@
+//! Command dispatch: executes the coordinator's commands during one session.
+//!
+//! When the session ends, all work in progress is canceled. The shard cache is retained for the next session.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use sheaf_cluster::id::{FencingToken, StageId};
+use sheaf_proto::convert::{DecodedStage, DecodedToken};
+use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::stage_spec::StageSpecification;
+use sheaf_runtime::connect::ClusterCredentials;
+use tokio::sync::{OnceCell, mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument as _, Span, debug, error_span, warn};
+
+use crate::control_client::{CoordinatorClient, wrap_report};
+use crate::error::ShardFault;
+use crate::exchange::{HeldPartials, WorkerExchange};
+use crate::fetch;
+use crate::file_pages::PageCache;
+use crate::push::{PushHeader, push_partials, push_result};
+use crate::stage::{StageRunner, WorkerResources};
+use crate::steps::FetchedStepInput;
+use crate::timing::elapsed_nanos;
+
+/// Tracks the open stages of a session and spawns a task for each command.
+pub(crate) struct CommandDispatcher {
+    worker: u64,
+    client: CoordinatorClient,
+    reports: mpsc::Sender<v1::JoinClusterRequest>,
+    resources: WorkerResources,
+    exchange: Arc<WorkerExchange>,
+    pages: Arc<PageCache>,
+    stages: BTreeMap<StageId, Arc<OpenStage>>,
+}
+
+impl Drop for CommandDispatcher {
+    fn drop(&mut self) {
+        for (stage, opened) in std::mem::take(&mut self.stages) {
+            self.exchange.close_stage(&stage);
+            opened.close();
+        }
+    }
+}
+
+/// An open stage. Its specification is fetched on first use.
+struct OpenStage {
+    /// The content hash of the stage specification.
+    spec_hash: String,
+    runner: OnceCell<Arc<StageRunner>>,
+    closed: tokio_util::sync::CancellationToken,
+    /// The latest step for which a `Compute` command has arrived.
+    latest_step: watch::Sender<u64>,
+    held: Arc<HeldPartials>,
+}
+
+impl OpenStage {
+    /// Runs the work of a step until it is done, the stage is closed, or a later step begins.
+    async fn run_step(&self, step: u64, work: impl Future<Output = ()>) {
+        let mut newest = self.latest_step.subscribe();
+        tokio::select! {
+            () = work => {}
+            () = self.closed.cancelled() => {}
+            // Other workers finished these shards first and the stage has advanced, so the result is no longer needed.
+            _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step abandoned because the stage has advanced"),
+        }
+    }
+
+    /// Cancels the work in progress and drops the per-shard state.
+    fn close(&self) {
+        self.closed.cancel();
+        if let Some(runner) = self.runner.get() {
+            runner.close();
+        }
+    }
+}
+
+/// A decoded `Compute` command.
+struct ComputeRequest {
+    stage: StageId,
+    step: u64,
+    token: FencingToken,
+    ranges: Vec<Range<u32>>,
+    /// The encoded step input, unless it must be fetched.
+    message: Bytes,
+    /// Whether the step input must be fetched separately.
+    fetch: bool,
+    message_key: String,
+    /// In a reduce-scatter step, tells the algorithm how to split its partials.
+    routing: Option<Bytes>,
+    /// The number of broadcast variables that the step uses.
+    broadcast_count: u32,
+}
+
+impl CommandDispatcher {
+    /// Creates the dispatcher for the worker number that the coordinator assigned.
+    pub(crate) fn new(
+        worker: u64,
+        client: CoordinatorClient,
+        reports: mpsc::Sender<v1::JoinClusterRequest>,
+        resources: WorkerResources,
+        trust: ClusterCredentials,
+    ) -> Self {
+        let exchange = resources.exchange.begin(worker, client.clone(), trust);
+        let pages = Arc::new(PageCache::new(client.clone(), resources.piece_bytes()));
+        Self { worker, client, reports, resources, exchange, pages, stages: BTreeMap::new() }
+    }
+
+    /// Starts executing a command. Returns an error if the command violates the protocol.
+    pub(crate) fn dispatch(&mut self, command: Command) -> anyhow::Result<()> {
+        match command {
+            Command::OpenStage(open) => {
+                let DecodedStage(stage) = open.stage.try_into()?;
+                let DecodedToken(token) = open.token.try_into()?;
+                let create_stage = || {
+                    let (runner, closed, newest) = (OnceCell::new(), Default::default(), watch::Sender::new(0));
+                    Arc::new(OpenStage {
+                        spec_hash: open.work.clone(),
+                        runner,
+                        closed,
+                        latest_step: newest,
+                        held: self.exchange.open_stage(&stage),
+                    })
+                };
+                let opened = Arc::clone(self.stages.entry(stage.clone()).or_insert_with(create_stage));
+                let ranges = open.prepare.iter().map(|r| r.start..r.end).collect();
+                self.spawn_prepare(stage, token, opened, ranges);
+            }
+            Command::Compute(compute) => {
+                let DecodedStage(stage) = compute.stage.try_into()?;
+                let DecodedToken(token) = compute.token.try_into()?;
+                let ranges = compute.ranges.iter().map(|r| r.start..r.end).collect();
+                let v1::Compute { step, message, fetch, message_key, routing, chapters, .. } = compute;
+                let request = ComputeRequest {
+                    stage,
+                    step,
+                    token,
+                    ranges,
+                    message,
+                    fetch,
+                    message_key,
+                    routing,
+                    broadcast_count: chapters,
+                };
+                match self.stages.get(&request.stage) {
+                    Some(opened) => {
+                        opened.latest_step.send_if_modified(|newest| {
+                            let newer = *newest < request.step;
+                            *newest = request.step.max(*newest);
+                            newer
+                        });
+                        opened.held.advance_to(step);
+                        self.spawn_compute(request, Arc::clone(opened));
+                    }
+                    None => anyhow::bail!("the coordinator asked for stage {} before opening it", request.stage),
+                }
+            }
+            Command::CloseStage(close) => {
+                let DecodedStage(stage) = close.stage.try_into()?;
+                self.exchange.close_stage(&stage);
+                if let Some(opened) = self.stages.remove(&stage) {
+                    opened.close();
+                }
+            }
+            Command::Peers(list) => self.exchange.peers.replace(list.peers),
+            Command::Reduce(reduce) => {
+                let DecodedStage(stage) = reduce.stage.clone().try_into()?;
+                let DecodedToken(token) = reduce.token.try_into()?;
+                let Some(opened) = self.stages.get(&stage).cloned() else {
+                    anyhow::bail!("the coordinator asked for stage {stage} before opening it");
+                };
+                let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
+                let address = PushHeader { worker: self.worker, stage, step: reduce.step, token };
+                let work = async move { opened.run_step(address.step, context.reduce(&address, &reduce, &opened)).await };
+                self.resources.network.spawn(work.instrument(span));
+            }
+            Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("received an unexpected Welcome or Leave command"),
+        }
+        Ok(())
+    }
+
+    fn spawn_prepare(&self, stage: StageId, token: FencingToken, opened: Arc<OpenStage>, ranges: Vec<Range<u32>>) {
+        let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
+        let closed = opened.closed.clone();
+        let work = closed.run_until_cancelled_owned(async move {
+            match context.prepare(&opened, ranges).await {
+                Ok(()) => {
+                    context
+                        .send_report(Report::Prepared(v1::Prepared { stage: Some((&stage).into()), token: Some(token.into()) }))
+                        .await
+                }
+                Err(failed) => context.fail(&stage, token, failed).await,
+            }
+        });
+        self.resources.network.spawn(work.instrument(span));
+    }
+
+    fn spawn_compute(&self, request: ComputeRequest, opened: Arc<OpenStage>) {
+        let context = self.task_context();
+        let span = stage_span(self.worker, &request.stage);
+        let work = async move { opened.run_step(request.step, context.compute(request, &opened)).await };
+        self.resources.network.spawn(work.instrument(span));
+    }
+
+    fn task_context(&self) -> CommandContext {
+        let (client, reports, exchange) = (self.client.clone(), self.reports.clone(), Arc::clone(&self.exchange));
+        CommandContext {
+            worker: self.worker,
+            client,
+            reports,
+            resources: self.resources.clone(),
+            exchange,
+            pages: Arc::clone(&self.pages),
+        }
+    }
+}
+
+/// Returns the tracing span of a stage. It has the error level, so that no log filter removes its fields.
+fn stage_span(worker: u64, stage: &StageId) -> Span {
+    error_span!("stage", job = %stage.job, stage = stage.number, worker)
+}
+
+/// The handles that a spawned command task needs.
+struct CommandContext {
+    worker: u64,
+    client: CoordinatorClient,
+    reports: mpsc::Sender<v1::JoinClusterRequest>,
+    resources: WorkerResources,
+    exchange: Arc<WorkerExchange>,
+    pages: Arc<PageCache>,
+}
+
+impl CommandContext {
+    /// Reduces a partition and sends its result, or reports why that failed.
+    async fn reduce(mut self, address: &PushHeader, command: &v1::Reduce, opened: &OpenStage) {
+        let Err(fault) = self.send_reduced(address, command, opened).await else { return };
+        debug!(step = command.step, partition = command.partition, error = %fault, "a partition could not be reduced");
+        let failed =
+            v1::ReduceFailed { stage: command.stage.clone(), step: command.step, token: command.token, message: fault.message };
+        self.send_report(Report::ReduceFailed(failed)).await;
+    }
+
+    async fn send_reduced(
+        &mut self,
+        address: &PushHeader,
+        command: &v1::Reduce,
+        opened: &OpenStage,
+    ) -> Result<(), ExecutionError> {
+        let steps = self
+            .runner(opened)
+            .await?
+            .find_steps()
+            .ok_or_else(|| ExecutionError::internal("a stage of one-off tasks has no partitions"))?;
+        let result = self.exchange.reduce(command, steps, &opened.held, &self.resources).await?;
+        let pushed = push_result(&mut self.client, address, command.partition, result, &self.resources).await;
+        pushed.map_err(|status| rpc_fault("send the result", &status))
+    }
+
+    /// Executes a `Compute` command and reports a failure to the coordinator.
+    async fn compute(mut self, request: ComputeRequest, opened: &OpenStage) {
+        let (stage, token, ranges) = (request.stage.clone(), request.token, request.ranges.clone());
+        let first = ranges.first().map_or(0, |r| r.start);
+        let result = match self.runner(opened).await {
+            Ok(runner) => self.compute_and_push(request, runner, &opened.held).await,
+            Err(fault) => Err(ShardFault { shard: first, fault: fault.context("open the stage") }),
+        };
+        let Err(failed) = result else { return };
+        // Nothing was sent for this command, so return the other shards without counting them as failed. Do that before
+        // reporting the failure, which may close the stage.
+        let rest = remove_shard(ranges, failed.shard);
+        if failed.fault.retry && !rest.is_empty() {
+            let ranges = rest.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect();
+            let (stage, token) = (Some((&stage).into()), Some(token.into()));
+            self.send_report(Report::ShardsReturned(v1::ShardsReturned { stage, token, ranges })).await;
+        }
+        self.fail(&stage, token, failed).await;
+    }
+
+    /// Opens the stage and preloads the shards that this worker is about to take over.
+    async fn prepare(&self, opened: &OpenStage, ranges: Vec<Range<u32>>) -> Result<(), ShardFault> {
+        let first = ranges.first().map_or(0, |r| r.start);
+        let runner = self.runner(opened).await;
+        let runner = runner.map_err(|fault| ShardFault { shard: first, fault: fault.context("open the stage") })?;
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let preparing = AbortOnDropHandle::new(self.resources.reading.spawn(async move { runner.prepare(&ranges).await }));
+        preparing
+            .await
+            .map_err(|e| ShardFault { shard: first, fault: retryable(format!("the preload task was aborted: {e}")) })?
+    }
+
+    /// Fetches the missing broadcast variables and, unless the command included it, the step input.
+    async fn fetch_step_input(
+        &mut self,
+        request: &mut ComputeRequest,
+        runner: &StageRunner,
+    ) -> Result<FetchedStepInput, ExecutionError> {
+        let missing = runner.missing_broadcasts(request.broadcast_count).await;
+        let (first, mut fetched) = (missing.start, Vec::new());
+        loop {
+            let (from, to) = (first + fetched.len() as u32, request.broadcast_count);
+            if from >= to {
+                break;
+            }
+            let fetch = v1::FetchChaptersRequest { stage: Some((&request.stage).into()), from, to, accepts_keys: true };
+            let response =
+                self.client.fetch_chapters(fetch).await.map_err(|s| rpc_fault("fetch broadcast variables", &s))?.into_inner();
+            if response.chapters.is_empty() {
+                return Err(retryable(format!(
+                    "fetch broadcast variables: the coordinator sent none in the range {from} to {to}"
+                )));
+            }
+            for (index, variable) in response.chapters.into_iter().enumerate() {
+                // A large variable is sent as a key and fetched through the relays.
+                fetched.push(match response.keys.get(index).filter(|key| !key.is_empty()) {
+                    Some(key) => self.fetch_broadcast(key).await.map_err(|s| rpc_fault("fetch a broadcast variable", &s))?,
+                    None => variable,
+                });
+            }
+        }
+        let mut message = std::mem::take(&mut request.message);
+        if request.fetch {
+            let fetched = match request.message_key.as_str() {
+                "" => fetch::step_input(&self.client, &request.stage, request.step, self.resources.piece_bytes()).await,
+                key => self.fetch_broadcast(key).await,
+            };
+            message = fetched.map_err(|s| rpc_fault("fetch the step input", &s))?;
+        }
+        Ok(FetchedStepInput {
+            message,
+            broadcast_count: request.broadcast_count,
+            first,
+            fetched,
+            routing: request.routing.take(),
+        })
+    }
+
+    async fn fetch_broadcast(&self, key: &str) -> Result<Bytes, tonic::Status> {
+        self.exchange.fetch_broadcast(key, self.resources.piece_bytes()).await
+    }
+
+    /// Computes the partials for a request and sends them to the coordinator.
+    async fn compute_and_push(
+        &mut self,
+        mut request: ComputeRequest,
+        runner: Arc<StageRunner>,
+        held: &HeldPartials,
+    ) -> Result<(), ShardFault> {
+        let first = request.ranges.first().map_or(0, |r| r.start);
+        let began = Instant::now();
+        let input = self.fetch_step_input(&mut request, &runner).await.map_err(|fault| ShardFault { shard: first, fault })?;
+        let fetch_ns = if request.fetch || !input.fetched.is_empty() { elapsed_nanos(began) } else { 0 };
+        let ranges = request.ranges;
+        // Compute on another runtime, because the network runtime must stay free to serve other workers.
+        let computing = self.resources.reading.spawn(async move { runner.compute(&ranges, input).await });
+        let computed = AbortOnDropHandle::new(computing).await;
+        let mut result = computed
+            .map_err(|e| ShardFault { shard: first, fault: retryable(format!("the compute task was aborted: {e}")) })??;
+        result.fetch_ns = fetch_ns;
+        result.split.drain(..).for_each(|partial| held.insert(request.step, partial, &self.resources.cache));
+        self.resources.metrics.record_result(&result);
+        debug!(step = request.step, blocks = result.blocks.len(), "step computed");
+        let address = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
+        let pushed = push_partials(&mut self.client, &address, result, &self.resources).await;
+        pushed.map_err(|s| ShardFault { shard: first, fault: rpc_fault("send partials", &s) })
+    }
+
+    /// Returns the stage's runner, fetching and compiling the stage specification on first use.
+    async fn runner(&self, opened: &OpenStage) -> Result<Arc<StageRunner>, ExecutionError> {
+        let open = || async {
+            let document =
+                self.fetch_broadcast(&opened.spec_hash).await.map_err(|s| rpc_fault("fetch the stage specification", &s))?;
+            let (resources, pages, exchange) = (self.resources.clone(), Arc::clone(&self.pages), Arc::clone(&self.exchange));
+            let opening = self.resources.reading.spawn(async move {
+                let work: StageSpecification = serde_json::from_slice(&document)
+                    .map_err(|e| ExecutionError::internal(format!("parse the stage specification: {e}")))?;
+                let (work, pages) = pages.resolve(work, &exchange).await?;
+                StageRunner::open(work, pages, resources).await
+            });
+            let runner = AbortOnDropHandle::new(opening)
+                .await
+                .map_err(|e| retryable(format!("the task that opens the stage was aborted: {e}")))??;
+            debug!("stage opened");
+            Ok(Arc::new(runner))
+        };
+        opened.runner.get_or_try_init(open).await.map(Arc::clone)
+    }
+
+    async fn fail(&self, stage: &StageId, token: FencingToken, failed: ShardFault) {
+        let ShardFault { shard, fault } = failed;
+        self.resources.metrics.shard_failed(fault.retry);
+        warn!(shard, retry = fault.retry, error = %fault, "shard failed");
+        self.report_failure(stage, token, shard, &fault).await;
+    }
+
+    async fn report_failure(&self, stage: &StageId, token: FencingToken, shard: u32, fault: &ExecutionError) {
+        let (kind, message) = (to_proto_kind(fault.kind).into(), fault.message.clone());
+        let failed = v1::ShardFailed {
+            stage: Some(stage.into()),
+            token: Some(token.into()),
+            shard,
+            retry: fault.retry,
+            own: fault.own,
+            kind,
+            message,
+        };
+        self.send_report(Report::ShardFailed(failed)).await;
+    }
+
+    async fn send_report(&self, message: Report) {
+        // The send only fails if the session has ended, and then the report is not needed.
+        let _ = self.reports.send(wrap_report(message)).await;
+    }
+}
+
+/// Returns `ranges` without `shard`.
+fn remove_shard(ranges: Vec<Range<u32>>, shard: u32) -> Vec<Range<u32>> {
+    let parts = |r: Range<u32>| match r.contains(&shard) {
+        true => [r.start..shard, shard + 1..r.end],
+        false => [r.clone(), r.end..r.end],
+    };
+    ranges.into_iter().flat_map(parts).filter(|r| !r.is_empty()).collect()
+}
+
+fn to_proto_kind(kind: ExecutionErrorKind) -> v1::FailKind {
+    match kind {
+        ExecutionErrorKind::Job => v1::FailKind::Job,
+        ExecutionErrorKind::Data => v1::FailKind::Data,
+        ExecutionErrorKind::Limit => v1::FailKind::Limit,
+        ExecutionErrorKind::Deadline => v1::FailKind::Deadline,
+        ExecutionErrorKind::Internal => v1::FailKind::Internal,
+    }
+}
+
+fn rpc_fault(what: &str, status: &tonic::Status) -> ExecutionError {
+    retryable(format!("{what}: {}", status.message()))
+}
+
+fn retryable(message: String) -> ExecutionError {
+    ExecutionError { retry: true, ..ExecutionError::internal(message) }
+}

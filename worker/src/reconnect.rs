@@ -1,0 +1,199 @@
+//! Worker startup and the reconnect loop.
+//!
+//! A worker runs one session after another. When it loses its coordinator, it reconnects with backoff and keeps its
+//! shard cache. It exits when it is drained or stopped, when the coordinator rejects it, or when the reconnect timeout
+//! expires.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_records::exit::ExitReason;
+use sheaf_records::retry::ExponentialBackoff;
+use sheaf_runtime::admin::{AdminServer, check_address};
+use sheaf_runtime::memory::MemoryBudget;
+use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
+use sheaf_storage::scratch::ScratchDir;
+use sheaf_storage::stores::StoreRegistry;
+use tracing::{debug, info, warn};
+
+use crate::cache::ShardCache;
+pub use crate::error::WorkerError;
+use crate::metrics::{WorkerMetrics, WorkerPages};
+pub use crate::options::WorkerOptions;
+use crate::queries::WorkerQueryService;
+use crate::session::{SessionOutcome, run_session};
+use crate::stage::WorkerResources;
+
+/// The default time that a worker has to finish its work when it is drained.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A session that lasts at least this long resets the reconnect backoff.
+const STABLE_SESSION: Duration = Duration::from_secs(2);
+
+/// The interval between warnings while the coordinator is unreachable.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The stack size of all threads. Decoding and evaluating the deepest accepted SQL expression needs more than the default of
+/// 2 MiB in a debug build. Only the pages that are used take memory.
+const THREAD_STACK_BYTES: usize = 16 << 20;
+
+/// The way in which a worker exited without an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WorkerExit {
+    /// The worker drained after a signal or at the coordinator's request.
+    Drained,
+    /// The worker received a second signal and exited immediately.
+    Stopped,
+}
+
+/// Runs a worker until it exits. Control traffic, data transfer and reading each have their own tokio runtime, and
+/// partials are computed on a rayon pool.
+pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
+    if let Some(parent) = options.parent {
+        end_with(parent)?;
+    }
+    options.admin.map(check_address).transpose()?;
+    let threads = options.threads.max(1);
+    let start_runtime = |name: &str, threads: usize| {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(threads).thread_name(name).thread_stack_size(THREAD_STACK_BYTES).enable_all().build()
+    };
+    let (control, reading) = (start_runtime("control", 1)?, start_runtime("reading", threads)?);
+    let network = start_runtime("network", threads.div_ceil(4).min(8))?;
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).stack_size(THREAD_STACK_BYTES);
+    let pool = pool.thread_name(|i| format!("compute-{i}")).build()?;
+    let spill = ScratchDir::new(options.spill.as_deref(), "sheaf-spill-").context("create the spill directory")?;
+    let instruction_set = match &options.kernel_level {
+        Some(name) => SimdLevel::from_name(name)?,
+        None => SimdLevel::detect(),
+    };
+    let budget = MemoryBudget::for_process(options.memory_bytes);
+    let resources = WorkerResources {
+        stores: StoreRegistry::new(options.stores.clone())?,
+        cache: ShardCache::new(budget.clone(), spill.path()),
+        pool: Arc::new(pool),
+        reading: reading.handle().clone(),
+        network: network.handle().clone(),
+        exchange: Default::default(),
+        threads,
+        paranoid: options.paranoid,
+        instruction_set,
+        metrics: WorkerMetrics::new(),
+    };
+    let result = control.block_on(async {
+        let shutdown = ShutdownSignal::listen().context("listen for signals")?;
+        let pages = WorkerPages { metrics: resources.metrics.clone(), cache: resources.cache.clone(), budget };
+        let _admin = match options.admin {
+            Some(listen) => Some(AdminServer::start(listen, Arc::new(pages)).await?),
+            None => None,
+        };
+        let queries = WorkerQueryService::start(&options, &resources, spill.path()).await?;
+        run_reconnect_loop(&options, &resources, &queries, shutdown).await
+    });
+    reading.shutdown_timeout(Duration::from_secs(1));
+    network.shutdown_timeout(Duration::from_secs(1));
+    control.shutdown_timeout(Duration::from_secs(1));
+    result
+}
+
+/// Runs sessions until the worker exits. The cache survives a reconnect, but the commands of the previous session are
+/// canceled.
+async fn run_reconnect_loop(
+    options: &WorkerOptions,
+    resources: &WorkerResources,
+    queries: &WorkerQueryService,
+    mut shutdown: ShutdownSignal,
+) -> anyhow::Result<WorkerExit> {
+    let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    let mut outage = CoordinatorOutage::default();
+    let mut has_joined = false;
+    loop {
+        let began = Instant::now();
+        let outcome = run_session(options, resources, queries, &mut shutdown).await;
+        resources.metrics.record_disconnect(outcome.not_ready_reason());
+        let (why, joined) = match outcome {
+            SessionOutcome::Drained => return Ok(WorkerExit::Drained),
+            SessionOutcome::Stopped => return Ok(WorkerExit::Stopped),
+            // If the worker has joined before, treat a denial as temporary: credentials may be being rotated, or
+            // another process may have the port for now.
+            SessionOutcome::Rejected(error) if has_joined && error.exit() == ExitReason::Denied => (error.to_string(), false),
+            SessionOutcome::Rejected(error) => return Err(error.into()),
+            SessionOutcome::Disconnected { why, joined } => (why, joined),
+        };
+        if shutdown.current() > ShutdownRequest::NotRequested {
+            info!("shutdown requested while disconnected from the coordinator");
+            return Ok(WorkerExit::Drained);
+        }
+        has_joined |= joined;
+        if joined && began.elapsed() >= STABLE_SESSION {
+            backoff.reset();
+        }
+        if joined {
+            outage = CoordinatorOutage::default();
+        }
+        if let Some(after) = options.reconnect_timeout.filter(|after| outage.since.elapsed() >= *after) {
+            return Err(WorkerError::ReconnectTimeout { after_s: after.as_secs(), last: why }.into());
+        }
+        let pause = backoff.next_delay();
+        outage.log_retry(&why, pause);
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
+        }
+    }
+}
+
+/// A period without a connection to the coordinator.
+struct CoordinatorOutage {
+    since: Instant,
+    last_warning: Option<Instant>,
+}
+
+impl Default for CoordinatorOutage {
+    fn default() -> Self {
+        Self { since: Instant::now(), last_warning: None }
+    }
+}
+
+impl CoordinatorOutage {
+    /// Logs a failed attempt, as a warning at most once per `WARNING_INTERVAL` and at the debug level otherwise.
+    fn log_retry(&mut self, why: &str, pause: Duration) {
+        let (away_s, pause_ms) = (self.since.elapsed().as_secs(), pause.as_millis() as u64);
+        if self.last_warning.is_none_or(|logged_at| logged_at.elapsed() >= WARNING_INTERVAL) {
+            self.last_warning = Some(Instant::now());
+            warn!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
+        } else {
+            debug!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
+        }
+    }
+}
+
+/// Asks the kernel to kill this process when `parent` exits. This also works while this process is suspended.
+#[cfg(target_os = "linux")]
+fn end_with(parent: u32) -> anyhow::Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
+        .context("set the parent-death signal")?;
+    // The parent may have exited before the signal was set.
+    check_parent(parent)
+}
+
+/// Aborts this process when `parent` exits, which a thread checks twice a second.
+#[cfg(not(target_os = "linux"))]
+fn end_with(parent: u32) -> anyhow::Result<()> {
+    is_parent(parent)?;
+    let watch = move || {
+        while is_parent(parent).is_ok() {
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        std::process::abort();
+    };
+    std::thread::Builder::new().name("parent".into()).spawn(watch).context("watch the parent process")?;
+    Ok(())
+}
+
+fn check_parent(parent: u32) -> anyhow::Result<()> {
+    anyhow::ensure!(std::os::unix::process::parent_id() == parent, WorkerError::Orphan(parent));
+    Ok(())
+}
