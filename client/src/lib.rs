@@ -10,6 +10,8 @@ pub mod connect;
 pub mod context;
 pub mod embedded;
 pub mod failure;
+#[cfg(test)]
+mod golden;
 mod machine_memory;
 mod open_file_limit;
 mod proposal;

@@ -164,17 +164,17 @@ mod tests {
         }))
     }
 
-    fn check(text: Option<String>, expected: &str) {
+    fn check(text: Option<String>, golden_file: &str) {
         let text = text.unwrap_or_default();
-        assert_eq!(text, expected, "\n{text}");
+        crate::golden::assert_golden(&text, golden_file);
     }
 
     #[test]
     fn renders_per_class_metrics_and_confusion_matrix() {
-        check(per_class_metrics(&result(), &OutputStyle::plain(60)), include_str!("classes/measures.txt"));
-        check(confusion_matrix(&result(), &OutputStyle::plain(60)), include_str!("classes/confusion_60.txt"));
-        check(confusion_matrix(&result(), &OutputStyle::terminal(40)), include_str!("classes/confusion_40.txt"));
-        check(class_names(&result()), "cat, hippopotamus amphibius, yak");
+        check(per_class_metrics(&result(), &OutputStyle::plain(60)), "render/classes/measures.txt");
+        check(confusion_matrix(&result(), &OutputStyle::plain(60)), "render/classes/confusion_60.txt");
+        check(confusion_matrix(&result(), &OutputStyle::terminal(40)), "render/classes/confusion_40.txt");
+        assert_eq!(class_names(&result()).as_deref(), Some("cat, hippopotamus amphibius, yak"));
     }
 
     #[test]

@@ -109,8 +109,8 @@ mod tests {
     use super::*;
     use crate::rows::{ColumnHead, samples};
 
-    fn check(text: &str, expected: &str, width: usize) {
-        assert_eq!(text, expected, "\n{text}");
+    fn check(text: &str, golden_file: &str, width: usize) {
+        crate::golden::assert_golden(text, golden_file);
         assert!(text.lines().all(|line| line.chars().count() <= width), "wider than {width}");
     }
 
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn rows_at_three_widths() {
-        check(&rows_table(&cells(), &OutputStyle::terminal(160)), include_str!("rows/all_160.txt"), 160);
-        check(&rows_table(&cells(), &OutputStyle::terminal(100)), include_str!("rows/all_100.txt"), 100);
-        check(&rows_table(&cells(), &OutputStyle::plain(50)), include_str!("rows/all_50.txt"), 50);
+        check(&rows_table(&cells(), &OutputStyle::terminal(160)), "render/rows/all_160.txt", 160);
+        check(&rows_table(&cells(), &OutputStyle::terminal(100)), "render/rows/all_100.txt", 100);
+        check(&rows_table(&cells(), &OutputStyle::plain(50)), "render/rows/all_50.txt", 50);
     }
 
     #[test]
@@ -139,7 +139,8 @@ mod tests {
             "----------------------------------------\n",
             " xxxxxxxxxxxxxxxx…   123456789012345678\n",
         );
-        check(&text, expected, 40);
+        assert_eq!(text, expected, "\n{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 40), "wider than 40");
     }
 
     #[test]

@@ -232,7 +232,7 @@ mod tests {
             }
         }
         let text = timing(&parse_work(&work()), &OutputStyle::plain(80));
-        assert_eq!(text, include_str!("timing/plain_80.txt"), "\n{text}");
+        crate::golden::assert_golden(&text, "render/timing/plain_80.txt");
         assert_eq!(timing(&[], &OutputStyle::plain(80)), "");
     }
 

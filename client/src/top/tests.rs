@@ -90,9 +90,9 @@ fn renders_standard_and_narrow_terminals() {
     let (snapshot, mut screen) = (snapshot(), ScreenState::default());
     screen.history = self::screen(&snapshot).history;
     let usual = render_to_string(80, 24, &snapshot, &screen);
-    assert_eq!(usual, include_str!("texts/80x24.txt"), "\n{usual}");
+    crate::golden::assert_golden(&usual, "top/texts/80x24.txt");
     let narrow = render_to_string(40, 12, &snapshot, &screen);
-    assert_eq!(narrow, include_str!("texts/40x12.txt"), "\n{narrow}");
+    crate::golden::assert_golden(&narrow, "top/texts/40x12.txt");
 }
 
 #[test]

@@ -24,17 +24,17 @@ fn render_card(manifest: &Value, look: &OutputStyle) -> String {
     model_card(manifest, &result, look)
 }
 
-fn check(text: &str, expected: &str, width: usize) {
-    assert_eq!(text, expected, "\n{text}");
+fn check(text: &str, golden_file: &str, width: usize) {
+    crate::golden::assert_golden(text, golden_file);
     assert!(text.lines().all(|line| line.chars().count() <= width));
 }
 
 #[test]
 fn cards_at_two_widths() {
-    check(&render_card(&manifest(), &OutputStyle::terminal(80)), include_str!("texts/card_80.txt"), 80);
+    check(&render_card(&manifest(), &OutputStyle::terminal(80)), "render/models/texts/card_80.txt", 80);
     let mut manifest = manifest();
     manifest["standard_errors"] = json!({"night": 0.01, "device_score": 0.2});
-    check(&render_card(&manifest, &OutputStyle::plain(60)), include_str!("texts/card_60.txt"), 60);
+    check(&render_card(&manifest, &OutputStyle::plain(60)), "render/models/texts/card_60.txt", 60);
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn model_lists_at_two_widths() {
     let older = json!({"name": "card-fraud", "version": 2, "aliases": [], "algorithm": "logistic_regression",
         "created": "2026-09-01T08:00:00Z", "sha256": "00ff00ff00ff00ff"});
     let models = [older, manifest()];
-    check(&models_table(&models, &OutputStyle::terminal(120)), include_str!("texts/list_120.txt"), 120);
-    check(&models_table(&models, &OutputStyle::plain(60)), include_str!("texts/list_60.txt"), 60);
+    check(&models_table(&models, &OutputStyle::terminal(120)), "render/models/texts/list_120.txt", 120);
+    check(&models_table(&models, &OutputStyle::plain(60)), "render/models/texts/list_60.txt", 60);
     assert_eq!(
         models_table(&[], &OutputStyle::plain(80)),
         "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n"

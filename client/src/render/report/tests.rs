@@ -36,8 +36,8 @@ fn result() -> Value {
 }
 
 /// Asserts that `text` equals the golden text and that every line, except suggested commands, fits in `width`.
-fn check(text: &str, expected: &str, width: usize) {
-    assert_eq!(text, expected, "\n{text}");
+fn check(text: &str, golden_file: &str, width: usize) {
+    crate::golden::assert_golden(text, golden_file);
     for line in text.lines().filter(|line| !line.starts_with("  sheaf ")) {
         assert!(line.chars().count() <= width, "wider than {width}: {line}");
     }
@@ -45,9 +45,9 @@ fn check(text: &str, expected: &str, width: usize) {
 
 #[test]
 fn results_at_three_widths() {
-    check(&job_result(&parse_result(result()), &OutputStyle::terminal(60)), include_str!("texts/terminal_60.txt"), 60);
-    check(&job_result(&parse_result(result()), &OutputStyle::terminal(80)), include_str!("texts/terminal_80.txt"), 80);
-    check(&job_result(&parse_result(result()), &OutputStyle::plain(120)), include_str!("texts/plain_120.txt"), 120);
+    check(&job_result(&parse_result(result()), &OutputStyle::terminal(60)), "render/report/texts/terminal_60.txt", 60);
+    check(&job_result(&parse_result(result()), &OutputStyle::terminal(80)), "render/report/texts/terminal_80.txt", 80);
+    check(&job_result(&parse_result(result()), &OutputStyle::plain(120)), "render/report/texts/plain_120.txt", 120);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn violated_threshold_reports_that_nothing_was_published() {
     for key in ["checks", "phases", "work", "warnings", "training", "metrics", "undefined"] {
         result[key] = json!(null);
     }
-    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), include_str!("texts/broken_limit.txt"), 80);
+    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), "render/report/texts/broken_limit.txt", 80);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn prediction_job_lists_its_outputs() {
         "model": {"reference": "card-fraud@3", "sha256": "9f86d081884c7d65"}, "outputs": ["/data/scored"], "phases": [],
         "warnings": []
     });
-    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), include_str!("texts/prediction.txt"), 80);
+    check(&job_result(&parse_result(result), &OutputStyle::plain(80)), "render/report/texts/prediction.txt", 80);
 }
 
 #[test]
