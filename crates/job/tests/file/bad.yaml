@@ -37,7 +37,7 @@ error: `tables` is missing
   |
 1 | x-note: only this
   | ^
-  = help: name at least one: `tables: {rows: data/rows.parquet}`
+  = help: declare at least one table: `tables: {rows: data/rows.parquet}`
 
 error: `version` is missing
  --> job.yaml:1:1
@@ -51,19 +51,19 @@ version: 2
 name: Card Fraud
 tables: {rows: rows.parquet}
 >>>
-error: version 2 of the job file is not known
+error: unsupported job file version 2
  --> job.yaml:1:10
   |
 1 | version: 2
   |          ^
-  = help: this build reads `version: 1`
+  = help: this build supports `version: 1`
 
-error: `Card Fraud` cannot be a name in the registry
+error: `Card Fraud` is not a valid registry name
  --> job.yaml:2:7
   |
 2 | name: Card Fraud
   |       ^^^^^^^^^^
-  = help: use up to 100 of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit
+  = help: use up to 100 characters from a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit
 
 === unknown key with a near one
 ...
@@ -85,7 +85,7 @@ error: unknown key `banana`
   |
 4 | banana: 1
   | ^^^^^^
-  = help: a job takes: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, tune, evaluate, monitor, publish, predict, write
+  = help: valid keys for a job: version, name, seed, params, model, tables, history, prepare, columns, checks, split, features, train, tune, evaluate, monitor, publish, predict, write
 
 === duplicate key
 ...
@@ -93,14 +93,14 @@ seed: 1
 columns: {target: y, target: z}
 seed: 2
 >>>
-error: `target` is given twice; first on line 5, column 11
+error: duplicate key `target`; it first appears on line 5, column 11
  --> job.yaml:5:22
   |
 5 | columns: {target: y, target: z}
   |                      ^^^^^^
   = help: keep one of them
 
-error: `seed` is given twice; first on line 4, column 1
+error: duplicate key `seed`; it first appears on line 4, column 1
  --> job.yaml:6:1
   |
 6 | seed: 2
@@ -129,28 +129,28 @@ error: `monitor.drift[1]` has no bound
   |
 7 |   drift: [{metric: pis, max: 0.2}, {metric: ks}]
   |                                    ^
-  = help: give `min`, `max` or both
+  = help: set `min`, `max` or both
 
 error: `monitor.fairness.columns` is missing
  --> job.yaml:8:13
   |
 8 |   fairness: {metric: disparate_impact, min: 0.8}
   |             ^
-  = help: name the columns that say which group a row is of: `columns: [sex]`
+  = help: list the columns that define the groups: `columns: [sex]`
 
-error: `false_alarms` is a share above 0, up to 1
+error: `false_alarms` must be greater than 0 and at most 1
  --> job.yaml:9:17
   |
 9 |   false_alarms: 5
   |                 ^
-  = help: write 0.01 for one look in a hundred
+  = help: write 0.01 to allow a false alarm in one of a hundred monitoring runs
 
 error: unknown key `webhook`
   --> job.yaml:10:3
    |
 10 |   webhook: https://hooks.example/x
    |   ^^^^^^^
-   = help: the address of a webhook is a secret: give `--alerts` to `sheaf coordinator`, `serve` or `monitor`
+   = help: a webhook URL is a secret: pass `--alerts` to `sheaf coordinator`, `serve` or `monitor`
 
 === a promotion without a test
 ...
@@ -158,19 +158,19 @@ columns: {target: y}
 train: {algorithm: logistic_regression}
 publish: {alias: production, promote: production}
 >>>
-error: `alias` makes every model `production`, better or not
+error: `alias` assigns `production` to every new model, which bypasses `promote`
  --> job.yaml:6:18
   |
 6 | publish: {alias: production, promote: production}
   |                  ^^^^^^^^^^
   = help: remove it, or write `alias: candidate`
 
-error: `promote` compares two models on test rows, and none are measured
+error: `promote` compares two models on the test split, but no test rows are evaluated
  --> job.yaml:6:39
   |
 6 | publish: {alias: production, promote: production}
   |                                       ^^^^^^^^^^
-  = help: keep the newest rows for it: `split: {by: time, test: 14d}`
+  = help: hold out the most recent rows: `split: {by: time, test: 14d}`
 
 === flags and includes
 ...
@@ -184,14 +184,14 @@ error: unknown key `workers`
   |
 4 | workers: 4
   | ^^^^^^^
-  = help: that is a flag of the command line, never in the job file: see `sheaf run --help`
+  = help: this is a command-line flag, not a job file key: see `sheaf run --help`
 
 error: unknown key `include`
  --> job.yaml:5:1
   |
 5 | include: other.yaml
   | ^^^^^^^
-  = help: a job is one file: there are no includes
+  = help: includes are not supported: a job is a single file
 
 error: unknown key `label`
  --> job.yaml:6:1
@@ -218,7 +218,7 @@ error: `target` has no value
   |
 5 |   target:
   |   ^^^^^^
-  = help: give it one, or remove the key
+  = help: add a value, or remove the key
 
 === broken yaml
 ...
@@ -241,7 +241,7 @@ error: not valid YAML: while scanning an anchor or alias, did not find expected 
   |
 5 |   - standardize: *
   |                  ^
-  = help: `*` and `&` have a meaning of their own at the start of a value: quote it, as in "*"
+  = help: `*` and `&` have a special meaning at the start of a value: quote it, as in "*"
 
 === colon in a value
 ...
@@ -252,7 +252,7 @@ error: not valid YAML: mapping values are not allowed in this context
   |
 4 | prepare: SELECT a: b FROM rows
   |                  ^
-  = help: quote a value that holds `: `
+  = help: quote values that contain `: `
 
 === tab
 ...
@@ -276,14 +276,14 @@ error: merge keys (`<<`) are not supported
   |
 5 | columns: {<<: *base, key: id}
   |           ^^
-  = help: write the keys out, or use an alias (`*name`) for a whole value
+  = help: list the keys explicitly, or use an alias (`*name`) for an entire value
 
 === second document
 ...
 ---
 version: 1
 >>>
-error: a job file holds one document, this is a second one
+error: found a second YAML document; a job file must contain only one
  --> job.yaml:4:1
   |
 4 | ---
@@ -298,7 +298,7 @@ error: not valid YAML: while parsing node, found unknown anchor
   |
 4 | columns: {target: *nobody}
   |                   ^
-  = help: `*name` repeats a value that was marked `&name` before; quote it if it is text
+  = help: `*name` refers to a value that was marked with `&name` earlier; quote it if it is a string
 
 === tag
 ...
@@ -309,13 +309,13 @@ error: tags (`!…`) are not supported
   |
 4 | seed: !!int "7"
   |       ^^^^^^^^^
-  = help: quote the value if it is text
+  = help: quote the value if it is a string
 
 === seed too large
 ...
 seed: 18446744073709551616
 >>>
-error: `seed` must be a whole number from 0 to 18446744073709551615, found the number 18446744073709551616
+error: `seed` must be an integer from 0 to 18446744073709551615, found the number 18446744073709551616
  --> job.yaml:4:7
   |
 4 | seed: 18446744073709551616
@@ -332,21 +332,21 @@ params:
   from_env: {env: NOT_SET}
   typo: {evn: HOME}
 >>>
-error: `1st` cannot name a parameter
+error: `1st` is not a valid parameter name
  --> job.yaml:5:3
   |
 5 |   1st: a
   |   ^^^
   = help: use letters, digits and underscores, not starting with a digit
 
-error: `now` is built in: the time of submission
+error: `now` is a built-in parameter that holds the submission time
  --> job.yaml:6:3
   |
 6 |   now: 2026-01-01
   |   ^^^
   = help: choose another name
 
-error: `2026-02-30` is not a date of the calendar
+error: `2026-02-30` is not a valid date
  --> job.yaml:7:8
   |
 7 |   day: 2026-02-30
@@ -358,19 +358,19 @@ error: `params.list` must be a single value or {env: NAME, default: value}, foun
 8 |   list: [1, 2]
   |         ^
 
-error: `db_password` looks like a secret, and a job is stored with its parameters
+error: `db_password` looks like a secret, but parameters are stored with the job
  --> job.yaml:9:3
   |
 9 |   db_password: hunter2
   |   ^^^^^^^^^^^
-  = help: credentials belong to the operator's configuration, per URL prefix; a job never names a key
+  = help: the operator configures credentials per URL prefix; do not put them in a job file
 
-error: `params.from_env` has neither its environment variable nor a default
+error: `params.from_env` has no default, and its environment variable is not set
   --> job.yaml:10:13
    |
 10 |   from_env: {env: NOT_SET}
    |             ^
-   = help: set the variable, add `default:`, or give --set from_env=…
+   = help: set the variable, add `default:`, or pass --set from_env=…
 
 error: unknown key `evn`
   --> job.yaml:11:10
@@ -395,15 +395,15 @@ error: --set dtaa: `dtaa` is not a declared parameter
 
 error: --set day=tomorrow: `params.day` must be a date (YYYY-MM-DD)
  --> job.yaml
-  = help: a set value keeps the declared type
+  = help: a --set value must have the same type as the declared value
 
 error: --set flag=yes: `params.flag` must be true or false
  --> job.yaml
-  = help: a set value keeps the declared type
+  = help: a --set value must have the same type as the declared value
 
-error: --set n=many: `params.n` must be a whole number
+error: --set n=many: `params.n` must be an integer
  --> job.yaml
-  = help: a set value keeps the declared type
+  = help: a --set value must have the same type as the declared value
 
 === undeclared parameter in a string and in SQL
 version: 1
@@ -422,12 +422,12 @@ error: `$dat` is not a declared parameter
   |                ^^^^^^^^^^^^^^^^^
   = help: did you mean `data`?
 
-error: `${` without a name and `}` in `${data`
+error: `${` must be followed by a name and `}` in `${data`
  --> job.yaml:4:41
   |
 4 | tables: {rows: $dat/rows.parquet, more: "${data"}
   |                                         ^^^^^^^^
-  = help: write `${name}`, or `$${` for the characters themselves
+  = help: write `${name}`, or `$${` for a literal `${`
 
 error: `$as_off` is not a declared parameter
  --> job.yaml:8:14
@@ -436,12 +436,12 @@ error: `$as_off` is not a declared parameter
   |              ^^^^^^^
   = help: did you mean `as_of`?
 
-error: `${data}` is not SQL
+error: `${data}` is not valid in SQL
  --> job.yaml:8:30
   |
 8 |   WHERE at < $as_off AND b = ${data}
   |                              ^^^^^^
-  = help: in SQL write `$data`; its value is bound, never spliced
+  = help: write `$data` in SQL; the value is bound as a parameter, not substituted as text
 
 === tables
 version: 1
@@ -465,14 +465,14 @@ error: `prepared` is a reserved table name
   |   ^^^^^^^^
   = help: choose another name
 
-error: `Rows` cannot name a table
+error: `Rows` is not a valid table name
  --> job.yaml:5:3
   |
 5 |   Rows: b.parquet
   |   ^^^^
   = help: use lower-case letters, digits and underscores, not starting with a digit: SQL reads unquoted names in lower case
 
-error: a `.parquet` file with `csv` options
+error: `csv` options do not apply to a `.parquet` file
  --> job.yaml:8:17
   |
 8 |   three: {path: e.parquet, csv: {delimiter: ";"}}
@@ -486,21 +486,21 @@ error: unknown key `sep`
   |                             ^^^
   = help: write `delimiter`
 
-error: `tables.four.csv.header` must be true or false, found the text `yes`
+error: `tables.four.csv.header` must be true or false, found the string `yes`
  --> job.yaml:9:47
   |
 9 |   four: {path: f.csv, csv: {sep: ";", header: yes, delimiter: "::"}, schema: {a: string, b: int32, c: strange}}
   |                                               ^^^
-  = help: in YAML 1.2 `yes` is text: write `true`
+  = help: `yes` is a string in YAML 1.2: write `true`
 
-error: `::` is not a delimiter
+error: `::` is not a valid delimiter
  --> job.yaml:9:63
   |
 9 |   four: {path: f.csv, csv: {sep: ";", header: yes, delimiter: "::"}, schema: {a: string, b: int32, c: strange}}
   |                                                               ^^^^
-  = help: one ASCII character that is neither a quote nor a line end; a tab is "\t"
+  = help: use one ASCII character other than a quote or a line break; write a tab as "\t"
 
-error: `string` is not a type here
+error: unknown type `string`
  --> job.yaml:9:82
   |
 9 |   four: {path: f.csv, csv: {sep: ";", header: yes, delimiter: "::"}, schema: {a: string, b: int32, c: strange}}
@@ -518,21 +518,21 @@ error: `tables.four.schema.c` cannot be `strange`
   |
 9 |   four: {path: f.csv, csv: {sep: ";", header: yes, delimiter: "::"}, schema: {a: string, b: int32, c: strange}}
   |                                                                                                       ^^^^^^^
-  = help: known: int64, float64, utf8, bool, date, timestamp, vector
+  = help: expected one of: int64, float64, utf8, bool, date, timestamp, vector
 
 error: `tables.six.path` is missing
   --> job.yaml:11:8
    |
 11 |   six: {}
    |        ^
-   = help: a file, a folder or a glob, relative to the job file; a view has `sql`
+   = help: set a file, directory or glob pattern relative to the job file, or define a view with `sql`
 
-error: the URL carries credentials
+error: the URL contains credentials
   --> job.yaml:12:10
    |
 12 |   seven: s3://me:secret@bucket/x.parquet
    |          ^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^^
-   = help: credentials belong to the operator's configuration, per URL prefix; a job never names a key
+   = help: the operator configures credentials per URL prefix; do not put them in a job file
 
 error: `tables.eight` is empty
   --> job.yaml:13:10
@@ -579,7 +579,7 @@ error: `user` is not supported yet
 8 |   user: u
   |   ^^^^
 
-error: `a` is given twice
+error: `a` is listed twice
  --> job.yaml:9:12
   |
 9 |   key: [a, a]
@@ -590,9 +590,9 @@ error: `columns.ignore` is empty
    |
 10 |   ignore: []
    |           ^
-   = help: name at least one, or remove the key
+   = help: list at least one, or remove the key
 
-error: `columns.time` must be text, found the number 5
+error: `columns.time` must be a string, found the number 5
   --> job.yaml:11:9
    |
 11 |   time: 5
@@ -604,7 +604,7 @@ error: `columns.time` must be text, found the number 5
 columns: {target: y}
 train: {algorithm: linear_regression, target: z}
 >>>
-error: `train.target` and `columns.target` (line 4) both name the target
+error: `train.target` and `columns.target` (line 4) both set the target
  --> job.yaml:5:47
   |
 5 | train: {algorithm: linear_regression, target: z}
@@ -635,35 +635,35 @@ error: `checks[0]` has two kinds of check, `not_null` and `range`
   |     ^
   = help: write two checks
 
-error: `checks[1]` has no kind of check
+error: `checks[1]` does not specify a kind of check
  --> job.yaml:6:5
   |
 6 |   - {severity: warn}
   |     ^
   = help: one of: not_null, null_fraction, range, in_set, regex, length, unique, foreign_key, row_count, freshness, sql, no_look_ahead
 
-error: the check has no bound
+error: the check requires at least one bound
  --> job.yaml:7:13
   |
 7 |   - {range: {columns: a}}
   |             ^
-  = help: give `min`, `max` or both
+  = help: set `min`, `max` or both
 
-error: `min` is above `max`
+error: `min` is greater than `max`
  --> job.yaml:8:31
   |
 8 |   - {range: {columns: a, min: 2, max: 1}}
   |                               ^
-  = help: change places
+  = help: swap the two values
 
-error: the check has no bound
+error: the check requires at least one bound
  --> job.yaml:9:13
   |
 9 |   - {range: [a]}
   |             ^
-  = help: give `min`, `max` or both
+  = help: set `min`, `max` or both
 
-error: `checks[5].row_count.min` must be a whole number from 0 to 18446744073709551615, found the number -1
+error: `checks[5].row_count.min` must be an integer from 0 to 18446744073709551615, found the number -1
   --> job.yaml:10:23
    |
 10 |   - {row_count: {min: -1}}
@@ -675,26 +675,26 @@ error: `checks[6].null_fraction.max` must be a number from 0 to 1, found the num
 11 |   - {null_fraction: {columns: a, max: 1.5}}
    |                                       ^^^
 
-error: a condition has no bounds
+error: `min` and `max` cannot be used with a condition
   --> job.yaml:12:11
    |
 12 |   - {sql: DELETE FROM a, max: 0}
    |           ^^^^^^^^^^^^^
-   = help: bounds are for a query with one value: `sql: SELECT count(*) …`
+   = help: bounds require a query that returns a single value: `sql: SELECT count(*) …`
 
 error: `checks[9].severity` cannot be `error`
   --> job.yaml:14:31
    |
 14 |   - {not_null: [a], severity: error}
    |                               ^^^^^
-   = help: known: fail, warn
+   = help: expected one of: fail, warn
 
-error: two checks are named `twice`; the first on line 15
+error: duplicate check name `twice`; it is first used on line 15
   --> job.yaml:16:27
    |
 16 |   - {not_null: [b], name: twice}
    |                           ^^^^^
-   = help: names must differ
+   = help: give each check a unique name
 
 === checks of values
 ...
@@ -707,28 +707,28 @@ checks:
   - {regexp: {columns: a, pattern: x}}
   - {not_null: a, table: nowhere}
 >>>
-error: `checks[0].in_set` needs `values`
+error: `checks[0].in_set` requires `values`
  --> job.yaml:5:14
   |
 5 |   - {in_set: {columns: a}}
   |              ^
   = help: write `in_set: {columns: …, values: …}`, with a list of values
 
-error: `checks[1].in_set` needs `values`
+error: `checks[1].in_set` requires `values`
  --> job.yaml:6:14
   |
 6 |   - {in_set: [a, b]}
   |              ^
   = help: write `in_set: {columns: …, values: …}`, with a list of values
 
-error: `min` is above `max`
+error: `min` is greater than `max`
  --> job.yaml:8:32
   |
 8 |   - {length: {columns: a, min: 5, max: 2}}
   |                                ^
-  = help: change places
+  = help: swap the two values
 
-error: `checks[4].null_fraction` needs `max`
+error: `checks[4].null_fraction` requires `max`
  --> job.yaml:9:21
   |
 9 |   - {null_fraction: {columns: a}}
@@ -779,12 +779,12 @@ error: `a)` looks like the rest of a value that was cut at a comma
 split: {folds: 5, validation: 0.1}
 train: {algorithm: linear_regression, target: y}
 >>>
-error: folds take the place of validation rows
+error: `folds` and `validation` cannot be used together
  --> job.yaml:4:31
   |
 4 | split: {folds: 5, validation: 0.1}
   |                               ^^^
-  = help: leave `validation` out: each fold validates a model of the others
+  = help: remove `validation`: each fold validates a model that is trained on the other folds
 
 === split by time
 ...
@@ -805,14 +805,14 @@ error: `split.column` is missing
   |
 4 | split: {by: time, test: 30d}
   |        ^
-  = help: the prepared column with a row's time; or name it `columns: {time: …}`
+  = help: set the prepared column that holds each row's time, either here or as `columns: {time: …}`
 
 === split by time with folds and no test
 ...
 columns: {time: at}
 split: {by: time, folds: 5, gap: 3 days}
 >>>
-error: `split.gap` must be a stretch of time, found the text `3 days`
+error: `split.gap` must be a duration, found the string `3 days`
  --> job.yaml:5:34
   |
 5 | split: {by: time, folds: 5, gap: 3 days}
@@ -823,7 +823,7 @@ error: `split.gap` must be a stretch of time, found the text `3 days`
 ...
 split: {by: tables, train: rows, test: row}
 >>>
-error: there is no table `row`
+error: unknown table `row`
  --> job.yaml:4:40
   |
 4 | split: {by: tables, train: rows, test: row}
@@ -839,7 +839,7 @@ error: `split.column` is missing
   |
 4 | split: {by: group, test: 0.2}
   |        ^
-  = help: the prepared column that says whose row it is: `column: customer_id`
+  = help: set the prepared column that identifies each row's group: `column: customer_id`
 
 === split by something else
 ...
@@ -881,18 +881,18 @@ error: `split.validation` is 20; it must be a fraction of all rows, 0 ≤ f < 1
 ...
 split: {by: random, test: 0.6, validation: 0.4}
 >>>
-error: test 0.6 and validation 0.4 leave no row for training
+error: test 0.6 and validation 0.4 leave no rows for training
  --> job.yaml:4:8
   |
 4 | split: {by: random, test: 0.6, validation: 0.4}
   |        ^
-  = help: together they must be below 1
+  = help: their sum must be less than 1
 
 === split by column
 ...
 split: {by: column, column: part, test: train}
 >>>
-error: two segments have the same value: train, validation, train
+error: two splits have the same value: train, validation, train
  --> job.yaml:4:8
   |
 4 | split: {by: column, column: part, test: train}
@@ -932,47 +932,47 @@ features:
   - {robust: {columns: a, quantiles: [25, 75]}}
   - {ordinal: {columns: a, order: [low, low]}}
 >>>
-error: `features[0]` must be a map of one step, found the text `standardize`
+error: `features[0]` must be a map with one step, found the string `standardize`
  --> job.yaml:5:5
   |
 5 |   - standardize
   |     ^^^^^^^^^^^
   = help: write `- standardize: "*"`, or name the columns
 
-error: `features[2].standardize` needs `columns`
+error: `features[2].standardize` requires `columns`
  --> job.yaml:7:21
   |
 7 |   - StandardScaler: {}
   |                     ^
-  = help: write `standardize: {columns: …}`, with names, `*`, `prefix_*` and `-name`
+  = help: write `standardize: {columns: …}`, with column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column
 
 error: `features[4].impute.strategy` cannot be `mode`
  --> job.yaml:9:37
   |
 9 |   - {impute: {columns: a, strategy: mode}}
   |                                     ^^^^
-  = help: known: mean, median, most_frequent, constant
+  = help: expected one of: mean, median, most_frequent, constant
 
-error: `strategy: constant` needs the value
+error: `strategy: constant` requires a fill value
   --> job.yaml:10:14
    |
 10 |   - {impute: {columns: a, strategy: constant}}
    |              ^
-   = help: write `fill_value`
+   = help: set `fill_value`
 
-error: `fill_value` is the value of `strategy: constant` only
+error: `fill_value` applies only to `strategy: constant`
   --> job.yaml:11:39
    |
 11 |   - {impute: {columns: a, fill_value: 0}}
    |                                       ^
-   = help: write `strategy: constant`
+   = help: set `strategy: constant`, or remove `fill_value`
 
-error: `fill_value` is the value of `strategy: constant` only
+error: `fill_value` applies only to `strategy: constant`
   --> job.yaml:12:57
    |
 12 |   - {impute: {columns: a, strategy: median, fill_value: 1}}
    |                                                         ^
-   = help: write `strategy: constant`
+   = help: set `strategy: constant`, or remove `fill_value`
 
 error: `one_hot` has no key `drop_first`
   --> job.yaml:13:28
@@ -986,22 +986,22 @@ error: `features[8].one_hot.unknown` cannot be `ignore`
    |
 13 |   - {one_hot: {columns: a, drop_first: true, unknown: ignore}}
    |                                                       ^^^^^^
-   = help: known: zero, error
+   = help: expected one of: zero, error
 
-error: `features[10].hash` needs `size`
+error: `features[10].hash` requires `size`
   --> job.yaml:15:12
    |
 15 |   - {hash: [a]}
    |            ^
-   = help: write `hash: {columns: …, size: …}`, with a whole number from 1 to 16777216
+   = help: write `hash: {columns: …, size: …}`, with an integer from 1 to 16777216
 
-error: `features[11].hash.size` must be a whole number from 1 to 16777216, found the number 0
+error: `features[11].hash.size` must be an integer from 1 to 16777216, found the number 0
   --> job.yaml:16:31
    |
 16 |   - {hash: {columns: a, size: 0}}
    |                               ^
 
-error: `features[12].date_parts` needs `parts`
+error: `features[12].date_parts` requires `parts`
   --> job.yaml:17:18
    |
 17 |   - {date_parts: [at]}
@@ -1013,14 +1013,14 @@ error: `features[13].date_parts.parts[1]` cannot be `weekday`
    |
 18 |   - {date_parts: {columns: at, parts: [hour, weekday, quarter]}}
    |                                              ^^^^^^^
-   = help: known: year, month, day, hour, minute, day_of_week, day_of_year, is_weekend, week, quarter
+   = help: expected one of: year, month, day, hour, minute, day_of_week, day_of_year, is_weekend, week, quarter
 
-error: `*_a` selects no columns
+error: `*_a` is not a valid column pattern
   --> job.yaml:19:13
    |
 19 |   - {drop: ["*_a"]}
    |             ^^^^^
-   = help: use a name, "*", "prefix_*" or "-name"; a star stands at the end only
+   = help: use a name, "*", "prefix_*" or "-name"; a wildcard is allowed only at the end
 
 error: two columns would be named `c`
   --> job.yaml:21:24
@@ -1034,20 +1034,20 @@ error: `features[17].sql` is empty
 22 |   - {sql: {}}
    |           ^
 
-error: `features[18].sql` must be a map (`name: value`), found the text `a + 1`
+error: `features[18].sql` must be a map (`name: value`), found the string `a + 1`
   --> job.yaml:23:11
    |
 23 |   - {sql: a + 1}
    |           ^^^^^
 
-error: two steps have the id `one`; the first on line 24
+error: duplicate step id `one`; it is first used on line 24
   --> job.yaml:25:10
    |
 25 |   - {id: one, keep: b}
    |          ^^^
-   = help: ids must differ
+   = help: give each step a unique id
 
-error: `a b` cannot be a step's id
+error: `a b` is not a valid step id
   --> job.yaml:26:10
    |
 26 |   - {id: "a b", keep: b}
@@ -1059,7 +1059,7 @@ error: `features[22]` has two steps, `keep` and `drop`
    |
 27 |   - {keep: b, drop: c}
    |     ^
-   = help: each step is an entry of its own, with its own dash
+   = help: make each step a separate list item, with its own dash
 
 error: `features[23]` has no step
   --> job.yaml:28:5
@@ -1068,14 +1068,14 @@ error: `features[23]` has no step
    |     ^
    = help: one of: sql, impute, standardize, min_max, max_abs, robust, quantile_transform, power, normalize, binarize, bucketize, quantile_bins, one_hot, ordinal, categorize, count_encode, target_encode, woe, hash, count_words, tf_idf, hash_words, word2vec, sparse_vector, date_parts, cyclical, interaction, polynomial, pca, select, drop, keep, rename
 
-error: `range` is two numbers, the lower one first
+error: `range` must be two numbers in increasing order
   --> job.yaml:29:31
    |
 29 |   - {min_max: {feature_range: [1, 0], columns: a}}
    |                               ^
    = help: for example `range: [-1, 1]`
 
-error: `edges` are numbers, each above the one before
+error: `edges` must be a list of strictly increasing numbers
   --> job.yaml:30:37
    |
 30 |   - {bucketize: {columns: a, edges: [3, 1]}}
@@ -1087,16 +1087,16 @@ error: `robust` has no key `quantile_range`
    |
 31 |   - {robust: {columns: a, quantile_range: [25, 75]}}
    |                           ^^^^^^^^^^^^^^
-   = help: write `quantiles: [0.25, 0.75]`, as shares of 1
+   = help: write `quantiles: [0.25, 0.75]`, as fractions instead of percentages
 
-error: `quantiles` are two shares, the lower one first
+error: `quantiles` must be two numbers from 0 to 1 in increasing order
   --> job.yaml:32:38
    |
 32 |   - {robust: {columns: a, quantiles: [25, 75]}}
    |                                      ^
    = help: for example `quantiles: [0.1, 0.9]`
 
-error: `order` is a list of categories, each of them once, or `frequency`
+error: `order` must be a list of distinct categories, or `frequency`
   --> job.yaml:33:35
    |
 33 |   - {ordinal: {columns: a, order: [low, low]}}
@@ -1136,28 +1136,28 @@ error: `C` is not a parameter of `logistic_regression`
   |
 7 |   C: 1
   |   ^
-  = help: the loss is a mean over rows here: `C=c` is `l2: 1/(c·n)` with n training rows (for an l1 penalty `l1: 1/(c·n)`)
+  = help: Sheaf averages the loss over the rows, so with n training rows `C=c` corresponds to `l2: 1/(c·n)` (or `l1: 1/(c·n)` for an L1 penalty)
 
 error: `regParam` is not a parameter of `logistic_regression`
  --> job.yaml:8:3
   |
 8 |   regParam: 0.1
   |   ^^^^^^^^
-  = help: `regParam=r` with `elasticNetParam=a` is `l1: r·a` and `l2: r·(1−a)`, but in a linear regression `l2: r·(1−a)/s`, with s the target's standard deviation
+  = help: `regParam=r` with `elasticNetParam=a` corresponds to `l1: r·a` and `l2: r·(1−a)`; for linear regression use `l2: r·(1−a)/s`, where s is the target's standard deviation
 
 error: `n_estimators` is not a parameter of `logistic_regression`
   --> job.yaml:10:3
    |
 10 |   n_estimators: 10
    |   ^^^^^^^^^^^^
-   = help: the number of trees is `trees`, of algorithms that grow some
+   = help: linear models have no trees; tree learners call this parameter `trees`
 
 error: `numTrees` is not a parameter of `logistic_regression`
   --> job.yaml:11:3
    |
 11 |   numTrees: 10
    |   ^^^^^^^^
-   = help: the number of trees is `trees`, of algorithms that grow some
+   = help: linear models have no trees; tree learners call this parameter `trees`
 
 error: `labelCol` is not a parameter of `logistic_regression`
   --> job.yaml:12:3
@@ -1171,30 +1171,30 @@ error: `featuresCol` is not a parameter of `logistic_regression`
    |
 13 |   featuresCol: x
    |   ^^^^^^^^^^^
-   = help: the features are what the `features` section leaves
+   = help: remove it: the features are the output of the `features` section
 
 error: `random_state` is not a parameter of `logistic_regression`
   --> job.yaml:14:3
    |
 14 |   random_state: 3
    |   ^^^^^^^^^^^^
-   = help: the seed stands at the top of the job: `seed`
+   = help: use `seed` at the top level of the job file
 
 error: `warm_start` of `logistic_regression` is not supported yet
   --> job.yaml:15:3
    |
 15 |   warm_start: a@1
    |   ^^^^^^^^^^
-   = help: `sheaf algorithms logistic_regression` shows what there is
+   = help: run `sheaf algorithms logistic_regression` to list the supported parameters
 
 error: `early_stopping` of `logistic_regression` is not supported yet
   --> job.yaml:16:3
    |
 16 |   early_stopping: {rounds: 3}
    |   ^^^^^^^^^^^^^^
-   = help: `sheaf algorithms logistic_regression` shows what there is
+   = help: run `sheaf algorithms logistic_regression` to list the supported parameters
 
-error: `train.l2` must be text, true, false or a finite 64-bit number, found the number inf
+error: `train.l2` must be a string, a boolean or a finite 64-bit number, found the number inf
   --> job.yaml:17:7
    |
 17 |   l2: .inf
@@ -1221,12 +1221,12 @@ no error
 ...
 train: {algorithm: kmeans, target: y}
 >>>
-error: `train.k`: how many clusters must be said
+error: `train.k`: the number of clusters is required
  --> job.yaml:4:8
   |
 4 | train: {algorithm: kmeans, target: y}
   |        ^
-  = help: write `kmeans` with `k: 5`
+  = help: for example, use `kmeans` with `k: 5`
 
 === trees with other tools' names
 ...
@@ -1238,7 +1238,7 @@ train:
   n_estimators: 10
   trees: 0
 >>>
-error: `train.trees`: 0 is not a whole number from 1 to 100000
+error: `train.trees`: 0 is not an integer from 1 to 100000
  --> job.yaml:9:17
   |
 9 |   n_estimators: 10
@@ -1249,12 +1249,12 @@ error: `train.trees`: 0 is not a whole number from 1 to 100000
 columns: {target: y}
 train: {algorithm: gradient_boosting, trees: 5}
 >>>
-error: `train.objective`: say `task` (regression, binary, multiclass, ranking) or `objective` (squared_error, binary, multiclass, absolute, huber, quantile, poisson, tweedie, gamma, lambdarank, map)
+error: `train.objective`: either `task` (regression, binary, multiclass, ranking) or `objective` (squared_error, binary, multiclass, absolute, huber, quantile, poisson, tweedie, gamma, lambdarank, map) is required
  --> job.yaml:5:8
   |
 5 | train: {algorithm: gradient_boosting, trees: 5}
   |        ^
-  = help: it is never guessed
+  = help: the task is not inferred from the target
 
 === train without a target
 ...
@@ -1265,7 +1265,7 @@ error: `linear_regression` needs a target
   |
 4 | train: {algorithm: linear_regression}
   | ^^^^^
-  = help: name the column to learn: `columns: {target: …}`
+  = help: set the target column: `columns: {target: …}`
 
 === evaluate
 ...
@@ -1289,19 +1289,19 @@ error: `auc_ovo` is not supported yet
 7 |   metrics: [roc_auc, auc_ovo, auk, f1_score(average=macro)]
   |                      ^^^^^^^
 
-error: `auk` is not a metric
+error: unknown metric `auk`
  --> job.yaml:7:31
   |
 7 |   metrics: [roc_auc, auc_ovo, auk, f1_score(average=macro)]
   |                               ^^^
   = help: did you mean `auc`?
 
-error: `f1_score(average=macro)` is not a metric
+error: unknown metric `f1_score(average=macro)`
  --> job.yaml:7:36
   |
 7 |   metrics: [roc_auc, auc_ovo, auk, f1_score(average=macro)]
   |                                    ^^^^^^^^^^^^^^^^^^^^^^^
-  = help: write `f1` of two classes, of many one of: f1_macro, f1_micro, f1_weighted
+  = help: write `f1` for binary classification, or for multiclass one of: f1_macro, f1_micro, f1_weighted
 
 error: `evaluate.limits.test.auc` must be a map with `min`, `max` or both, found the number 0.8
   --> job.yaml:10:15
@@ -1310,14 +1310,14 @@ error: `evaluate.limits.test.auc` must be a map with `min`, `max` or both, found
    |               ^^^
    = help: write `test.auc: {min: 0.8}`, or `max`
 
-error: `auc` does not name a segment and a metric
+error: `auc` must have the form SPLIT.METRIC
   --> job.yaml:11:5
    |
 11 |     auc: {min: 0.8}
    |     ^^^
    = help: write `test.auc`
 
-error: `tset` is not a segment
+error: `tset` is not a data split
   --> job.yaml:12:5
    |
 12 |     tset.auc: {min: 0.8}
@@ -1329,9 +1329,9 @@ error: `evaluate.limits.test.f1` has no bound
    |
 15 |     test.f1: {}
    |              ^
-   = help: give `min`, `max` or both
+   = help: set `min`, `max` or both
 
-error: `evaluate.limits.test.log_loss`: min 1 is above max 0
+error: `evaluate.limits.test.log_loss`: min 1 is greater than max 0
   --> job.yaml:16:20
    |
 16 |     test.log_loss: {min: 1, max: 0}
@@ -1345,12 +1345,12 @@ evaluate:
   limits:
     validation.auc: {min: 0.5}
 >>>
-error: the limit on `validation.auc` has no rows: `split` gives none to validation
+error: the threshold on `validation.auc` has no rows to evaluate: `split` assigns no rows to validation
  --> job.yaml:8:21
   |
 8 |     validation.auc: {min: 0.5}
   |                     ^
-  = help: give the segment rows, as in `split: {by: random, validation: 0.2}`
+  = help: assign rows to the split, as in `split: {by: random, validation: 0.2}`
 
 === segments that are not measured
 ...
@@ -1361,14 +1361,14 @@ evaluate:
   limits:
     test.auc: {min: 0.5}
 >>>
-error: `tset` is not a segment
+error: `tset` is not a data split
  --> job.yaml:7:14
   |
 7 |   segments: [tset, train]
   |              ^^^^
   = help: did you mean `test`?
 
-error: the limit on `test.auc` has nothing to look at: `segments` leaves `test` out
+error: the threshold on `test.auc` cannot be checked, because `segments` excludes `test`
  --> job.yaml:9:15
   |
 9 |     test.auc: {min: 0.5}
@@ -1381,14 +1381,14 @@ split: {by: random, test: 0.2}
 evaluate: {metrics: auc}
 publish: {model: m}
 >>>
-error: `split` without `train`
+error: `split` has no effect without `train`
  --> job.yaml:4:1
   |
 4 | split: {by: random, test: 0.2}
   | ^^^^^
-  = help: add `train` or `write: {features: FOLDER}`, or remove the section
+  = help: add `train` or `write: {features: DIR}`, or remove the section
 
-error: `evaluate` without `train`
+error: `evaluate` requires `train`
  --> job.yaml:5:1
   |
 5 | evaluate: {metrics: auc}
@@ -1407,14 +1407,14 @@ error: `publish` without `train` is not supported yet
 train: {algorithm: linear_regression, target: y}
 publish: {model: ../up, alias: 12, stage: x, description: good}
 >>>
-error: `../up` cannot be a name in the registry
+error: `../up` is not a valid registry name
  --> job.yaml:5:18
   |
 5 | publish: {model: ../up, alias: 12, stage: x, description: good}
   |                  ^^^^^
-  = help: use up to 100 of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit
+  = help: use up to 100 characters from a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit
 
-error: `publish.alias` must be text, found the number 12
+error: `publish.alias` must be a string, found the number 12
  --> job.yaml:5:32
   |
 5 | publish: {model: ../up, alias: 12, stage: x, description: good}
@@ -1450,7 +1450,7 @@ error: `pmml` is not supported yet
 train: {algorithm: linear_regression, target: y}
 publish: {alias: "12"}
 >>>
-error: the alias `12` would read as a version
+error: the alias `12` would be mistaken for a version number
  --> job.yaml:5:18
   |
 5 | publish: {alias: "12"}
@@ -1473,18 +1473,18 @@ error: `latest` always points to the newest version
 ...
 columns: {positive: 1}
 >>>
-error: `columns.positive` without a target
+error: `columns.positive` requires a target
  --> job.yaml:4:21
   |
 4 | columns: {positive: 1}
   |                     ^
-  = help: name the column to learn: `columns: {target: …}`
+  = help: set the target column: `columns: {target: …}`
 
 === null in a list of names
 ...
 columns: {key: [a, ~], categorical: []}
 >>>
-error: `columns.key[1]` must be text, found nothing
+error: `columns.key[1]` must be a string, found nothing
  --> job.yaml:4:20
   |
 4 | columns: {key: [a, ~], categorical: []}
@@ -1495,7 +1495,7 @@ error: `columns.categorical` is empty
   |
 4 | columns: {key: [a, ~], categorical: []}
   |                                     ^
-  = help: name at least one, or remove the key
+  = help: list at least one, or remove the key
 
 === unclosed list
 ...
@@ -1534,7 +1534,7 @@ error: `train.l1`: "much" is not a number at or above 0
 8 |   l1: much
   |       ^^^^
 
-error: `train.max_iterations`: 0 is not a whole number from 1 on
+error: `train.max_iterations`: 0 is not an integer of at least 1
  --> job.yaml:9:19
   |
 9 |   max_iterations: 0
@@ -1564,14 +1564,14 @@ error: `banana` is not a parameter of `logistic_regression`
    |
 13 |   banana: 1
    |   ^^^^^^
-   = help: known: l1, l2, fit_intercept, standardization, class_weight, task, solver, max_iterations, tolerance
+   = help: expected one of: l1, l2, fit_intercept, standardization, class_weight, task, solver, max_iterations, tolerance
 
 error: `epochs` is not a parameter of `logistic_regression`
   --> job.yaml:14:3
    |
 14 |   epochs: 3
    |   ^^^^^^
-   = help: write `max_iterations`: every step reads all rows
+   = help: use `max_iterations`; each iteration reads all rows
 
 === averages over classes are named
 ...
@@ -1579,19 +1579,19 @@ split: {by: random, test: 0.2}
 train: {algorithm: random_forest, task: multiclass, target: y}
 evaluate: {metrics: [f1, accuracy], limits: {test.auc: {min: 0.9}}}
 >>>
-error: `f1` is not a metric of `random_forest`
+error: metric `f1` does not apply to `random_forest`
  --> job.yaml:6:22
   |
 6 | evaluate: {metrics: [f1, accuracy], limits: {test.auc: {min: 0.9}}}
   |                      ^^
-  = help: it has: f1_macro, f1_micro, f1_weighted
+  = help: available metrics: f1_macro, f1_micro, f1_weighted
 
-error: `auc` is not a metric of `random_forest`
+error: metric `auc` does not apply to `random_forest`
  --> job.yaml:6:56
   |
 6 | evaluate: {metrics: [f1, accuracy], limits: {test.auc: {min: 0.9}}}
   |                                                        ^
-  = help: it has: auc_ovr, auc_ovr_weighted
+  = help: available metrics: auc_ovr, auc_ovr_weighted
 
 === metrics of another task
 ...
@@ -1599,19 +1599,19 @@ split: {by: random, test: 0.2}
 train: {algorithm: linear_regression, target: y}
 evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
 >>>
-error: `auc` is not a metric of `linear_regression`
+error: metric `auc` does not apply to `linear_regression`
  --> job.yaml:6:28
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                            ^^^
-  = help: it has: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
+  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
 
-error: `log_loss` is not a metric of `linear_regression`
+error: metric `log_loss` does not apply to `linear_regression`
  --> job.yaml:6:58
   |
 6 | evaluate: {metrics: [rmse, auc], limits: {test.log_loss: {max: 1}}}
   |                                                          ^
-  = help: it has: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
+  = help: available metrics: rmse, mae, r2, mse, wape, mape, rmsle, poisson_deviance, gamma_deviance, tweedie_deviance, quantile_loss@1, quantile_loss@5, quantile_loss@10, quantile_loss@20, quantile_loss@25, quantile_loss@50, quantile_loss@75, quantile_loss@80, quantile_loss@90, quantile_loss@95, quantile_loss@99
 
 === views
 version: 1
@@ -1627,19 +1627,19 @@ tables:
   view: {query: SELECT 1}
   parts: {path: parts/, partitions: [country]}
 >>>
-error: `path` beside `sql`: a view has no files
+error: `path` cannot be used with `sql`, because a view has no files
  --> job.yaml:6:10
   |
 6 |   both: {path: a.parquet, sql: SELECT 1}
   |          ^^^^
-  = help: keep one of them: a table is files, a view is SQL
+  = help: remove one of them: a table is either files or a SQL view
 
-error: `schema` beside `sql`: a view has no files
+error: `schema` cannot be used with `sql`, because a view has no files
  --> job.yaml:7:26
   |
 7 |   typed: {sql: SELECT 1, schema: {a: int64}}
   |                          ^^^^^^
-  = help: keep one of them: a table is files, a view is SQL
+  = help: remove one of them: a table is either files or a SQL view
 
 error: `tables.empty.sql` is empty
  --> job.yaml:8:16
@@ -1696,9 +1696,9 @@ error: `$limit` is not a declared parameter
   |
 8 |   where: x > $limit
   |              ^^^^^^
-  = help: known: now
+  = help: expected one of: now
 
-error: `a` is given twice
+error: `a` is listed twice
  --> job.yaml:9:13
   |
 9 |   keep: [a, a]
@@ -1715,7 +1715,7 @@ error: unknown key `output`
 ...
 predict: {from: rowz, tables: {row: {sql: SELECT 1}}, to: out/}
 >>>
-error: `predict` without a model
+error: `predict` requires a model
  --> job.yaml:4:1
   |
 4 | predict: {from: rowz, tables: {row: {sql: SELECT 1}}, to: out/}
@@ -1740,12 +1740,12 @@ error: the job has no table `row`
 ...
 write: {}
 >>>
-error: `write` names no stage
+error: `write` does not specify anything to write
  --> job.yaml:4:8
   |
 4 | write: {}
   |        ^
-  = help: write `prepared: FOLDER`, `features: FOLDER` or both
+  = help: write `prepared: DIR`, `features: DIR` or both
 
 === folders
 version: 1
@@ -1755,19 +1755,19 @@ train: {algorithm: linear_regression, target: y}
 predict: {to: data/scored/}
 write: {prepared: out/, features: out/matrix/}
 >>>
-error: `predict.to` lies in the folder of table `rows`, which would read it the next time
+error: `predict.to` is inside the directory of table `rows`, so the next run would read the output as input
  --> job.yaml:5:15
   |
 5 | predict: {to: data/scored/}
   |               ^^^^^^^^^^^^
-  = help: write to a folder that no table reads
+  = help: write to a directory that no table reads
 
-error: `write.features` and `write.prepared` are one folder, or one lies in the other
+error: `write.features` and `write.prepared` are the same directory, or one is inside the other
  --> job.yaml:6:35
   |
 6 | write: {prepared: out/, features: out/matrix/}
   |                                   ^^^^^^^^^^^
-  = help: each needs a folder of its own
+  = help: use a separate directory for each output
 
 === places to write
 ...
@@ -1775,20 +1775,20 @@ train: {algorithm: linear_regression, target: y}
 predict: {to: "https://lake/out/"}
 write: {prepared: "out/*/", features: 1}
 >>>
-error: a web server is only read
+error: cannot write to an HTTP URL
  --> job.yaml:5:15
   |
 5 | predict: {to: "https://lake/out/"}
   |               ^^^^^^^^^^^^^^^^^^^
-  = help: results are written to a folder, relative to the job file, or to an object store such as `s3://bucket/scores/`
+  = help: use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`
 
-error: `out/*/` is a pattern; results are written to one folder
+error: `out/*/` is a glob pattern, but the output must be a single directory
  --> job.yaml:6:19
   |
 6 | write: {prepared: "out/*/", features: 1}
   |                   ^^^^^^^^
 
-error: `write.features` must be text, found the number 1
+error: `write.features` must be a string, found the number 1
  --> job.yaml:6:39
   |
 6 | write: {prepared: "out/*/", features: 1}
@@ -1805,35 +1805,35 @@ train: {algorithm: linear_regression, target: y}
 evaluate: {limits: {validation.auc: {min: 0.5}, test.auc: {min: 0.5}}}
 publish: {alias: champion}
 >>>
-error: `split` beside `model`: the model is as it is, and every row is `test`
+error: `split` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows
  --> job.yaml:4:1
   |
 4 | split: {by: random, test: 0.2}
   | ^^^^^
   = help: remove `split`, or remove `model`
 
-error: `features` beside `model`: the model is as it is, and every row is `test`
+error: `features` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows
  --> job.yaml:5:1
   |
 5 | features: [{standardize: "*"}]
   | ^^^^^^^^
   = help: remove `features`, or remove `model`
 
-error: `train` beside `model`: the model is as it is, and every row is `test`
+error: `train` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows
  --> job.yaml:6:1
   |
 6 | train: {algorithm: linear_regression, target: y}
   | ^^^^^
   = help: remove `train`, or remove `model`
 
-error: the limit on `validation.auc` has no rows: with `model` every row is `test`
+error: the threshold on `validation.auc` has no rows to evaluate: with `model`, all rows are `test` rows
  --> job.yaml:7:37
   |
 7 | evaluate: {limits: {validation.auc: {min: 0.5}, test.auc: {min: 0.5}}}
   |                                     ^
   = help: write `test.auc`
 
-error: `publish` beside `model`: the model is as it is, and every row is `test`
+error: `publish` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows
  --> job.yaml:8:1
   |
 8 | publish: {alias: champion}
@@ -1844,7 +1844,7 @@ error: `publish` beside `model`: the model is as it is, and every row is `test`
 ...
 model: card fraud@3
 >>>
-error: `card fraud@3` is not a model
+error: `card fraud@3` is not a valid model reference
  --> job.yaml:4:8
   |
 4 | model: card fraud@3
@@ -1867,13 +1867,13 @@ train: {algorithm: random_forest, task: binary, target: y}
 >>>
 error: --set checks[3].name: `checks` has no item [3]
  --> job.yaml
-  = help: it has 1, from [0] on
+  = help: the number of items is 1, and indices start at [0]
 
-error: --set features.scale.columns: `features` has nothing called `scale`
+error: --set features.scale.columns: `features` has no item named `scale`
  --> job.yaml
-  = help: known: standardize
+  = help: expected one of: standardize
 
-error: --set name.first: `name` is `small` and holds nothing else
+error: --set name.first: `name` is the single value `small` and has no nested keys
  --> job.yaml
   = help: write --set name=VALUE
 
@@ -1885,7 +1885,7 @@ error: `treees` is not a parameter of `random_forest`
  --> job.yaml
   = help: did you mean `trees`?
 
-error: `train.trees`: "many" is not a whole number from 1 to 100000
+error: `train.trees`: "many" is not an integer from 1 to 100000
  --> job.yaml
 
 === history of tables that say no time, or are not there
@@ -1900,14 +1900,14 @@ history:
   visits: {count: true}
   visitz: {count: true}
 >>>
-error: `visits` does not say when its rows were known
+error: table `visits` has no `time` column that records when its rows became known
  --> job.yaml:9:3
   |
 9 |   visits: {count: true}
   |   ^^^^^^
-  = help: name the column: `tables: {visits: {path: …, time: COLUMN}}`
+  = help: set the column: `tables: {visits: {path: …, time: COLUMN}}`
 
-error: there is no table `visitz`
+error: unknown table `visitz`
   --> job.yaml:10:3
    |
 10 |   visitz: {count: true}
@@ -1920,7 +1920,7 @@ name: small
 tables: {months: {path: months.csv, time: at}}
 history: {rows: months, by: id, windows: [7d, 1 month], months: {count: true}}
 >>>
-error: `1 month` is no stretch of time
+error: `1 month` is not a valid duration
  --> job.yaml:4:42
   |
 4 | history: {rows: months, by: id, windows: [7d, 1 month], months: {count: true}}
@@ -1933,7 +1933,7 @@ name: small
 tables: {months: {path: months.csv, time: at}}
 history: {rows: months, by: id, months: {lag: amount}}
 >>>
-error: `history.months.lag` must be columns with how long before the row, found the text `amount`
+error: `history.months.lag` must be a map from columns to lag durations, found the string `amount`
  --> job.yaml:4:47
   |
 4 | history: {rows: months, by: id, months: {lag: amount}}
@@ -1951,7 +1951,7 @@ error: `history.rows` is missing
   |
 4 | history: {by: id, months: {avg: amount}}
   | ^^^^^^^
-  = help: name the table whose rows get a history: `rows: customers`
+  = help: set the table to compute features for: `rows: customers`
 
 === history of nothing
 version: 1
@@ -1959,12 +1959,12 @@ name: small
 tables: {months: {path: months.csv, time: at}}
 history: {rows: months, by: id, months: {where: amount > 0}}
 >>>
-error: nothing is asked of `months`
+error: no features are requested for table `months`
  --> job.yaml:4:33
   |
 4 | history: {rows: months, by: id, months: {where: amount > 0}}
   |                                 ^^^^^^
-  = help: say one of count, distinct, sum, mean, min, max, last, since, lag
+  = help: add one of count, distinct, sum, mean, min, max, last, since, lag
 
 === stratified splits and checks between tables
 version: 1
@@ -1977,33 +1977,33 @@ checks:
   - {foreign_key: id}
 split: {by: stratified, test: 0.2, column: kind}
 >>>
-error: `within` is no stretch of time
+error: `within` is not a valid duration
  --> job.yaml:6:38
   |
 6 |   - {freshness: {column: at, within: soon}}
   |                                      ^^^^
-  = help: write `2d`, `12h` or `30min`
+  = help: use a duration such as `2d`, `12h` or `30min`
 
-error: `checks[1].freshness` needs `within`
+error: `checks[1].freshness` requires `within`
  --> job.yaml:7:17
   |
 7 |   - {freshness: at}
   |                 ^^
-  = help: write `freshness: {column: …, within: …}`, with a stretch of time: 2d, 12h
+  = help: write `freshness: {column: …, within: …}`, with a duration, such as 2d or 12h
 
-error: `checks[2].foreign_key` needs `to`
+error: `checks[2].foreign_key` requires `to`
  --> job.yaml:8:19
   |
 8 |   - {foreign_key: id}
   |                   ^^
   = help: write `foreign_key: {columns: …, to: …}`, with a table
 
-error: rows of one `shop` stay together, and a stratified split would part them
+error: rows with the same `shop` must stay together, but a stratified split would separate them
  --> job.yaml:9:8
   |
 9 | split: {by: stratified, test: 0.2, column: kind}
   |        ^
-  = help: write `by: group`, or leave `columns.group` out
+  = help: write `by: group`, or remove `columns.group`
 
 === a stratified split without classes
 version: 1
@@ -2016,7 +2016,7 @@ error: `split.column` is missing
   |
 4 | split: {by: stratified, test: 0.2}
   |        ^
-  = help: the prepared column with the classes; where there is a target, it is that
+  = help: set the prepared column that holds the classes; it defaults to the target, if there is one
 
 === settings that cannot be searched
 version: 1
@@ -2036,7 +2036,7 @@ tune:
     features.imput.strategy: [mean]
     features.impute.strategy: [mean, mode]
 >>>
-error: `l2` is no setting of `train` or `features`
+error: `l2` is not a setting of `train` or `features`
   --> job.yaml:10:5
    |
 10 |     l2: [1, 2]
@@ -2048,16 +2048,16 @@ error: `C` is not a parameter of `logistic_regression`
    |
 11 |     train.C: [1, 10]
    |     ^^^^^^^
-   = help: the loss is a mean over rows here: `C=c` is `l2: 1/(c·n)` with n training rows (for an l1 penalty `l1: 1/(c·n)`)
+   = help: Sheaf averages the loss over the rows, so with n training rows `C=c` corresponds to `l2: 1/(c·n)` (or `l1: 1/(c·n)` for an L1 penalty)
 
-error: there is no `train[1]`
+error: `train[1]` does not exist
   --> job.yaml:12:5
    |
 12 |     train[1].l2: [1]
    |     ^^^^^^^^^^^
-   = help: `train` has 1, from [0] on
+   = help: the number of learners in `train` is 1, and indices start at [0]
 
-error: a logarithmic range begins above 0
+error: the lower bound of a logarithmic range must be greater than 0
   --> job.yaml:13:21
    |
 13 |     train.l1: {log: [0, 1]}
@@ -2081,7 +2081,7 @@ error: `tune.space.features.impute.strategy[1]` cannot be `mode`
    |
 16 |     features.impute.strategy: [mean, mode]
    |                                      ^^^^
-   = help: known: mean, median, most_frequent, constant
+   = help: expected one of: mean, median, most_frequent, constant
 
 === a grid of a range, a wrong value, and no rows to compare by
 version: 1
@@ -2095,19 +2095,19 @@ tune:
     train.l2: {log: [0.1, 1]}
     train.solver: [newton, saga]
 >>>
-error: candidates are compared by rows that neither train nor test, and there are none
+error: comparing candidates requires validation rows or cross-validation folds, but the job has neither
  --> job.yaml:6:1
   |
 6 | tune:
   | ^^^^
   = help: add `folds: 5` or `validation: 0.2` to `split`
 
-error: a grid cannot try all of a range
+error: grid search cannot enumerate a range
  --> job.yaml:9:15
   |
 9 |     train.l2: {log: [0.1, 1]}
   |               ^
-  = help: add `steps: 10` to it, or write `search: tpe`
+  = help: add `steps: 10` to the range, or write `search: tpe`
 
 error: `train.solver`: "saga" is not one of auto, newton, lbfgs
   --> job.yaml:10:19
@@ -2125,12 +2125,12 @@ train:
   - {algorithm: logistic_regression}
   - {algorithm: linear_regression}
 >>>
-error: `linear_regression` learns regression here, and the first learner binary
+error: `linear_regression` has the task regression, but the first learner has the task binary
  --> job.yaml:8:5
   |
 8 |   - {algorithm: linear_regression}
   |     ^
-  = help: give all the same `task` or `objective`
+  = help: give all learners the same `task` or `objective`
 
 === a measure of one's own has no direction
 version: 1
@@ -2141,7 +2141,7 @@ train: {algorithm: logistic_regression}
 tune: {folds: 3, metric: cost, space: {train.l2: [1, 2]}}
 evaluate: {metrics: {cost: sum(x)}}
 >>>
-error: it is not known whether more `cost` is better
+error: cannot tell whether higher or lower values of `cost` are better
  --> job.yaml:6:26
   |
 6 | tune: {folds: 3, metric: cost, space: {train.l2: [1, 2]}}
@@ -2160,14 +2160,14 @@ evaluate:
   limits:
     test.disparate_impact[sex]: {min: 0.8}
 >>>
-error: `evaluate.threshold` is chosen by rows that neither train nor test, and there are none
+error: `evaluate.threshold` requires validation rows or cross-validation folds, but the job has neither
  --> job.yaml:8:14
   |
 8 |   threshold: {recall: 0.9}
   |              ^
   = help: add `validation: 0.1` or `folds: 5` to `split`
 
-error: `test.disparate_impact[sex]` names no groups of `evaluate.fairness`
+error: `test.disparate_impact[sex]` does not refer to group columns declared in `evaluate.fairness`
   --> job.yaml:10:33
    |
 10 |     test.disparate_impact[sex]: {min: 0.8}
@@ -2185,28 +2185,28 @@ evaluate:
   threshold: {maximize: auc}
   confidence: 95
 >>>
-error: `lift` is not a metric
+error: unknown metric `lift`
  --> job.yaml:7:13
   |
 7 |   metrics: [lift, {auc: sum(x)}]
   |             ^^^^
   = help: write one of: lift@1, lift@5, lift@10, lift@20, lift@50
 
-error: there is a measure `auc` already
+error: a metric named `auc` already exists
  --> job.yaml:7:20
   |
 7 |   metrics: [lift, {auc: sum(x)}]
   |                    ^^^
-  = help: give yours another name
+  = help: choose another name for the custom metric
 
-error: `auc` is the same at every threshold
+error: `auc` does not depend on the decision threshold
  --> job.yaml:8:25
   |
 8 |   threshold: {maximize: auc}
   |                         ^^^
-  = help: write a measure of your own, or one of: accuracy, precision, recall, f1, balanced_accuracy, mcc, false_positive_rate, selection_rate
+  = help: use a custom metric, or one of: accuracy, precision, recall, f1, balanced_accuracy, mcc, false_positive_rate, selection_rate
 
-error: `evaluate.confidence` must be a level from 0.5 to below 1, found the number 95
+error: `evaluate.confidence` must be a confidence level of at least 0.5 and less than 1, found the number 95
  --> job.yaml:9:15
   |
 9 |   confidence: 95

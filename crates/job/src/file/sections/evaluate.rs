@@ -100,7 +100,7 @@ fn read_metrics(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &mut 
         reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), place);
         match reader.name(item, &at).and_then(|name| resolve_metric(reader, &name, place, &at)) {
             Some(canonical) if evaluate.metrics.contains(&canonical) => {
-                drop(reader.error(place, &at, format!("`{canonical}` is listed twice")))
+                reader.error(place, &at, format!("`{canonical}` is listed twice"));
             }
             found => evaluate.metrics.extend(found),
         }
