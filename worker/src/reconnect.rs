@@ -182,9 +182,9 @@ fn end_with(parent: u32) -> anyhow::Result<()> {
 /// Aborts this process when `parent` exits, which a thread checks twice a second.
 #[cfg(not(target_os = "linux"))]
 fn end_with(parent: u32) -> anyhow::Result<()> {
-    is_parent(parent)?;
+    check_parent(parent)?;
     let watch = move || {
-        while is_parent(parent).is_ok() {
+        while check_parent(parent).is_ok() {
             std::thread::sleep(Duration::from_millis(500));
         }
         std::process::abort();

@@ -96,7 +96,7 @@ impl SimdLevel {
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Baseline => baseline::<vector::Sse2, K>(kernel),
             #[cfg(not(target_arch = "x86_64"))]
-            Kind::Baseline => baseline::<vector::Portable, K>(kernel),
+            InstructionSet::Baseline => baseline::<vector::PortableF64, K>(kernel),
             // SAFETY: a `SimdLevel` is only constructed after its CPU features were detected.
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Avx2 => unsafe { avx2::<vector::Avx2, K>(kernel) },
