@@ -28,21 +28,25 @@ __all__ = [
 
 
 class DecisionTreeClassifier(Classifier):
-    """One tree.
+    """A single decision tree for classification or regression.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -99,21 +103,25 @@ class DecisionTreeClassifier(Classifier):
 
 
 class DecisionTreeRegressor(Regressor):
-    """One tree.
+    """A single decision tree for classification or regression.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -170,26 +178,30 @@ class DecisionTreeRegressor(Regressor):
 
 
 class ExtraTreesClassifier(Classifier):
-    """The mean of trees whose thresholds are drawn.
+    """Extremely randomized trees: an ensemble of trees with random split thresholds.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    trees: number of trees; of multiclass each is kept as one a class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: share of the features of a node (default: classes: √n/n; regression: 1; aliases:
-        feature_fraction_bynode)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
+        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
+        classification, 1 for regression; aliases: feature_fraction_bynode)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -261,26 +273,30 @@ class ExtraTreesClassifier(Classifier):
 
 
 class ExtraTreesRegressor(Regressor):
-    """The mean of trees whose thresholds are drawn.
+    """Extremely randomized trees: an ensemble of trees with random split thresholds.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    trees: number of trees; of multiclass each is kept as one a class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: share of the features of a node (default: classes: √n/n; regression: 1; aliases:
-        feature_fraction_bynode)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
+        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
+        classification, 1 for regression; aliases: feature_fraction_bynode)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -352,54 +368,67 @@ class ExtraTreesRegressor(Regressor):
 
 
 class GradientBoostingClassifier(Classifier):
-    """Boosted trees for numbers, counts, amounts, quantiles, classes and rankings.
+    """Gradient boosted trees for regression (including count and quantile losses), classification and ranking.
 
-    objective: the loss that is boosted (default: none; aliases: loss)
-    delta: residual from which huber is absolute (LightGBM's alpha) (default: 0.9)
-    probability: which quantile is predicted (default: 0.5)
-    power: tweedie's variance power (default: 1.5; aliases: tweedie_variance_power)
-    truncation_level: rankings look at pairs of rows of a query of which one is among so many first ones
-        (default: 30; aliases: lambdarank_truncation_level)
-    sigmoid: steepness of a ranking's pairs (default: 1)
-    lambdarank_norm: whether gradients of a ranking's queries are brought to a like size (default: true)
-    trees: number of trees; of multiclass so many for each class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    learning_rate: what leaf values are multiplied with (default: 0.1; aliases: eta, step_size, shrinkage)
-    growth: the best leaves first, or level after level (default: leaf_wise)
-    max_depth: most splits on a path (default: none; depth_wise 6)
-    max_leaves: most leaves of a tree (default: 31; depth_wise none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of hessians (default: 20; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least sum of hessians of a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
-    l1: taken from the sum of gradients of a leaf (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: added to the sum of hessians of a leaf (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
+    objective: the loss function to minimize (default: none; aliases: loss)
+    delta: the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)
+        (default: 0.9)
+    probability: the quantile to predict with the `quantile` objective (default: 0.5)
+    power: variance power of the `tweedie` objective (default: 1.5; aliases: tweedie_variance_power)
+    truncation_level: ranking objectives use only pairs in which at least one row is among this many top-ranked
+        rows of its query (default: 30; aliases: lambdarank_truncation_level)
+    sigmoid: steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1)
+    lambdarank_norm: whether ranking objectives normalize the gradients of each query (default: true)
+    trees: number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
+        n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    learning_rate: shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: eta,
+        step_size, shrinkage)
+    growth: tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows
+        level by level (default: leaf_wise)
+    max_depth: maximum depth of a tree (default: none; 6 with `depth_wise`)
+    max_leaves: maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: num_leaves,
+        max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum
+        (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
+    l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
+    l2: L2 regularization of the leaf values (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
         lambda)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    subsample: share of rows that a tree is grown on (default: 1; aliases: bagging_fraction, subsampling_rate,
-        sample_rate)
-    colsample_bytree: share of features of a tree (default: 1; aliases: feature_fraction)
-    colsample_bynode: share of these of a node (default: 1; aliases: feature_fraction_bynode)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 10)
-    cat_l2: what `l2` rises by in splits of many categories, up to 30 times as much where they differ by chance,
-        less where they do not (default: 10)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split, of a feature with more than 4
-        (default: 100; below 1,000 rows a tenth of them, but no less than `min_samples_leaf`)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    interactions: columns that may stand together on a path (default: any)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    early_stopping: stop when the validation loss has not fallen for so many trees (of multiclass: for each
-        class); the best stay (default: false)
-    give_up_above: stop when the validation loss, at its pace, will not fall to this; searches set it to that of
-        their best trial (default: none)
-    boosting: each tree corrects all before it, or (dart) some are dropped while it is grown (default: gbdt;
-        aliases: boosting_type)
-    drop_rate: dart: share of trees that are dropped (default: 0.1; aliases: rate_drop)
-    max_drop: dart: most trees that are dropped at once (default: 50)
-    skip_drop: dart: probability that none is dropped (default: 0.5)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
+        subsampling_rate, sample_rate)
+    colsample_bytree: fraction of the features sampled for each tree (default: 1; aliases: feature_fraction)
+    colsample_bynode: fraction of the tree's features considered at each split (default: 1; aliases:
+        feature_fraction_bynode)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 10)
+    cat_l2: additional L2 regularization in splits of features with many categories; it adapts to the data, up
+        to 30 times this value if the categories differ only by chance, and less if they differ clearly
+        (default: 10)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split, for features with more than
+        4 categories (default: 100; with fewer than 1,000 rows, a tenth of the rows but at least
+        `min_samples_leaf`)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    interactions: interaction constraints: groups of columns that may be used together in one branch of a tree
+        (default: any)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    early_stopping: stop when the validation loss has not improved for this many boosting rounds, and keep the
+        trees up to the best round (default: false)
+    prune_above: stop early if the trend of the validation loss shows that it will not fall to this value;
+        hyperparameter search sets it to the loss of the best trial so far (default: none)
+    give_up_above: older name of `prune_above` (default: none)
+    boosting: boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier
+        trees in each round (default: gbdt; aliases: boosting_type)
+    drop_rate: fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: rate_drop)
+    max_drop: maximum number of trees dropped in a round (`dart` only) (default: 50)
+    skip_drop: probability of skipping dropout in a round (`dart` only) (default: 0.5)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -481,6 +510,7 @@ class GradientBoostingClassifier(Classifier):
         interactions: list[Any] | None = None,
         class_weight: Any = None,
         early_stopping: Any = None,
+        prune_above: float | None = None,
         give_up_above: float | None = None,
         boosting: str | None = None,
         drop_rate: float | None = None,
@@ -520,6 +550,7 @@ class GradientBoostingClassifier(Classifier):
         self.interactions = interactions
         self.class_weight = class_weight
         self.early_stopping = early_stopping
+        self.prune_above = prune_above
         self.give_up_above = give_up_above
         self.boosting = boosting
         self.drop_rate = drop_rate
@@ -532,54 +563,67 @@ class GradientBoostingClassifier(Classifier):
 
 
 class GradientBoostingRegressor(Regressor):
-    """Boosted trees for numbers, counts, amounts, quantiles, classes and rankings.
+    """Gradient boosted trees for regression (including count and quantile losses), classification and ranking.
 
-    objective: the loss that is boosted (default: none; aliases: loss)
-    delta: residual from which huber is absolute (LightGBM's alpha) (default: 0.9)
-    probability: which quantile is predicted (default: 0.5)
-    power: tweedie's variance power (default: 1.5; aliases: tweedie_variance_power)
-    truncation_level: rankings look at pairs of rows of a query of which one is among so many first ones
-        (default: 30; aliases: lambdarank_truncation_level)
-    sigmoid: steepness of a ranking's pairs (default: 1)
-    lambdarank_norm: whether gradients of a ranking's queries are brought to a like size (default: true)
-    trees: number of trees; of multiclass so many for each class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    learning_rate: what leaf values are multiplied with (default: 0.1; aliases: eta, step_size, shrinkage)
-    growth: the best leaves first, or level after level (default: leaf_wise)
-    max_depth: most splits on a path (default: none; depth_wise 6)
-    max_leaves: most leaves of a tree (default: 31; depth_wise none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of hessians (default: 20; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least sum of hessians of a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
-    l1: taken from the sum of gradients of a leaf (default: 0; aliases: reg_alpha, lambda_l1)
-    l2: added to the sum of hessians of a leaf (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
+    objective: the loss function to minimize (default: none; aliases: loss)
+    delta: the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)
+        (default: 0.9)
+    probability: the quantile to predict with the `quantile` objective (default: 0.5)
+    power: variance power of the `tweedie` objective (default: 1.5; aliases: tweedie_variance_power)
+    truncation_level: ranking objectives use only pairs in which at least one row is among this many top-ranked
+        rows of its query (default: 30; aliases: lambdarank_truncation_level)
+    sigmoid: steepness of the sigmoid in the pairwise loss of ranking objectives (default: 1)
+    lambdarank_norm: whether ranking objectives normalize the gradients of each query (default: true)
+    trees: number of boosting rounds; for multiclass, each round adds one tree per class (default: 100; aliases:
+        n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    learning_rate: shrinkage factor applied to the leaf values of each tree (default: 0.1; aliases: eta,
+        step_size, shrinkage)
+    growth: tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows
+        level by level (default: leaf_wise)
+    max_depth: maximum depth of a tree (default: none; 6 with `depth_wise`)
+    max_leaves: maximum number of leaves in a tree (default: 31; none with `depth_wise`; aliases: num_leaves,
+        max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum
+        (default: 20; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of Hessians in a leaf (default: 0.001; aliases: min_sum_hessian_in_leaf)
+    l1: L1 regularization of the leaf values (default: 0; aliases: reg_alpha, lambda_l1)
+    l2: L2 regularization of the leaf values (default: 0; aliases: reg_lambda, lambda_l2, l2_regularization,
         lambda)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    subsample: share of rows that a tree is grown on (default: 1; aliases: bagging_fraction, subsampling_rate,
-        sample_rate)
-    colsample_bytree: share of features of a tree (default: 1; aliases: feature_fraction)
-    colsample_bynode: share of these of a node (default: 1; aliases: feature_fraction_bynode)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 10)
-    cat_l2: what `l2` rises by in splits of many categories, up to 30 times as much where they differ by chance,
-        less where they do not (default: 10)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split, of a feature with more than 4
-        (default: 100; below 1,000 rows a tenth of them, but no less than `min_samples_leaf`)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    interactions: columns that may stand together on a path (default: any)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    early_stopping: stop when the validation loss has not fallen for so many trees (of multiclass: for each
-        class); the best stay (default: false)
-    give_up_above: stop when the validation loss, at its pace, will not fall to this; searches set it to that of
-        their best trial (default: none)
-    boosting: each tree corrects all before it, or (dart) some are dropped while it is grown (default: gbdt;
-        aliases: boosting_type)
-    drop_rate: dart: share of trees that are dropped (default: 0.1; aliases: rate_drop)
-    max_drop: dart: most trees that are dropped at once (default: 50)
-    skip_drop: dart: probability that none is dropped (default: 0.5)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    subsample: fraction of the training rows sampled for each tree (default: 1; aliases: bagging_fraction,
+        subsampling_rate, sample_rate)
+    colsample_bytree: fraction of the features sampled for each tree (default: 1; aliases: feature_fraction)
+    colsample_bynode: fraction of the tree's features considered at each split (default: 1; aliases:
+        feature_fraction_bynode)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 10)
+    cat_l2: additional L2 regularization in splits of features with many categories; it adapts to the data, up
+        to 30 times this value if the categories differ only by chance, and less if they differ clearly
+        (default: 10)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split, for features with more than
+        4 categories (default: 100; with fewer than 1,000 rows, a tenth of the rows but at least
+        `min_samples_leaf`)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    interactions: interaction constraints: groups of columns that may be used together in one branch of a tree
+        (default: any)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    early_stopping: stop when the validation loss has not improved for this many boosting rounds, and keep the
+        trees up to the best round (default: false)
+    prune_above: stop early if the trend of the validation loss shows that it will not fall to this value;
+        hyperparameter search sets it to the loss of the best trial so far (default: none)
+    give_up_above: older name of `prune_above` (default: none)
+    boosting: boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier
+        trees in each round (default: gbdt; aliases: boosting_type)
+    drop_rate: fraction of the earlier trees dropped in a round (`dart` only) (default: 0.1; aliases: rate_drop)
+    max_drop: maximum number of trees dropped in a round (`dart` only) (default: 50)
+    skip_drop: probability of skipping dropout in a round (`dart` only) (default: 0.5)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -661,6 +705,7 @@ class GradientBoostingRegressor(Regressor):
         interactions: list[Any] | None = None,
         class_weight: Any = None,
         early_stopping: Any = None,
+        prune_above: float | None = None,
         give_up_above: float | None = None,
         boosting: str | None = None,
         drop_rate: float | None = None,
@@ -700,6 +745,7 @@ class GradientBoostingRegressor(Regressor):
         self.interactions = interactions
         self.class_weight = class_weight
         self.early_stopping = early_stopping
+        self.prune_above = prune_above
         self.give_up_above = give_up_above
         self.boosting = boosting
         self.drop_rate = drop_rate
@@ -712,14 +758,15 @@ class GradientBoostingRegressor(Regressor):
 
 
 class IsolationForest(OutlierDetector):
-    """A score between 0 and 1 for how anomalous a row is; learns without a target.
+    """Unsupervised anomaly detection; gives each row an anomaly score between 0 and 1.
 
-    trees: number of trees (default: 100; aliases: n_estimators, ntrees, num_estimators)
-    max_samples: rows that a tree sees, drawn without replacement (default: 256; aliases: sample_size)
-    max_features: share of the features that a tree sees (default: 1)
-    contamination: share of the training rows that are anomalies: predictions get a column `anomaly` (default:
-        none)
-    seed: of the samples of rows and features, and of the splits (default: the job's; aliases: random_seed)
+    trees: number of trees in the forest (default: 100; aliases: n_estimators, ntrees, num_estimators)
+    max_samples: number of rows sampled without replacement for each tree (default: 256; aliases: sample_size)
+    max_features: fraction of the features sampled for each tree (default: 1)
+    contamination: expected fraction of anomalies in the training rows; if set, predictions include an `anomaly`
+        column (default: none)
+    seed: seed for sampling rows and features and for choosing splits (default: the job's `seed`; aliases:
+        random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -759,16 +806,16 @@ class IsolationForest(OutlierDetector):
 
 
 class KMeans(Clusterer):
-    """Clusters around centres; learns without a target.
+    """K-means clustering (unsupervised).
 
     k: number of clusters (default: 8, or the number of distinct rows if that is less; aliases: n_clusters,
         num_clusters, clusters)
-    starts: sets of first centres that are tried side by side, each the best of several (default: 1; aliases:
-        n_init)
-    max_iterations: steps at most (default: 300; aliases: max_iter, iterations)
-    tolerance: it ends when the centres' squared moves are below this times the mean variance of the features
-        (default: 0.0001; aliases: tol)
-    seed: of the first centres (default: the job's; aliases: random_seed)
+    starts: number of initializations to run in parallel; the one with the lowest loss after 3 iterations is
+        kept (default: 1; aliases: n_init)
+    max_iterations: maximum number of iterations (default: 300; aliases: max_iter, iterations)
+    tolerance: convergence tolerance: training stops when the total squared shift of the cluster centers is at
+        most this value times the mean feature variance (default: 0.0001; aliases: tol)
+    seed: seed for initializing the cluster centers (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -811,20 +858,23 @@ class KMeans(Clusterer):
 
 
 class LinearRegression(Regressor):
-    """Least squares with l1 and l2 penalties.
+    """Least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net).
 
-    l1: weight of Σ |β|; sets coefficients to 0 (default: 0; aliases: l1_regularization, l1_reg)
-    l2: weight of Σ β² / 2; shrinks coefficients (default: 0; with hashed columns or words the mean of their Σ
-        x² a row, by the number of rows; aliases: l2_regularization, l2_reg)
-    fit_intercept: fit an intercept; never penalised (default: true; aliases: intercept)
-    standardization: the penalties see standardised features; coefficients come back on the original scale
-        (default: true, but hashed columns and words as they are; aliases: standardize)
-    solver: gram: the normal equations, one pass; lbfgs: steps; auto: gram up to 512 coefficients (default:
-        auto)
-    max_iterations: steps of the optimizer at most (default: 1000; aliases: max_iter, max_iters, n_iter,
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
+        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
+        l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    solver: optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and
+        `auto` uses `gram` for up to 512 coefficients (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
         num_iterations)
-    tolerance: norm of the gradient, relative to its start, that counts as converged (default: 1e-9; with hashed
-        columns or words 1e-3)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -873,22 +923,26 @@ class LinearRegression(Regressor):
 
 
 class LogisticRegression(Classifier):
-    """Two or many classes by a linear model with l1 and l2 penalties.
+    """Linear model for binary or multiclass classification, with optional L1 and L2 regularization.
 
-    l1: weight of Σ |β|; sets coefficients to 0 (default: 0; aliases: l1_regularization, l1_reg)
-    l2: weight of Σ β² / 2; shrinks coefficients (default: 0; with hashed columns or words the mean of their Σ
-        x² a row, by the number of rows; aliases: l2_regularization, l2_reg)
-    fit_intercept: fit an intercept; never penalised (default: true; aliases: intercept)
-    standardization: the penalties see standardised features; coefficients come back on the original scale
-        (default: true, but hashed columns and words as they are; aliases: standardize)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    solver: newton: few exact steps; lbfgs: many cheap ones; auto: newton up to 64 coefficients (512 with l1),
-        and up to 512 where 100 steps of lbfgs were not enough (default: auto)
-    max_iterations: steps of the optimizer at most (default: 1000; aliases: max_iter, max_iters, n_iter,
+    l1: strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0 (default: 0; aliases:
+        l1_regularization, l1_reg)
+    l2: strength of the L2 penalty Σ β² / 2, which shrinks the coefficients (default: 0; with hashed or text
+        features, their mean squared norm per row divided by the number of rows; aliases: l2_regularization,
+        l2_reg)
+    fit_intercept: whether to fit an intercept; it is never penalized (default: true; aliases: intercept)
+    standardization: whether to standardize the features before applying the penalties; coefficients are always
+        returned on the original scale (default: true, except for hashed and text features; aliases:
+        standardize)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    solver: optimization algorithm: `newton` takes few expensive iterations, `lbfgs` many cheap ones; `auto`
+        uses `newton` for up to 64 coefficients (512 with `l1`), and for up to 512 if `lbfgs` has not converged
+        after 100 iterations (default: auto)
+    max_iterations: maximum number of solver iterations (default: 1000; aliases: max_iter, max_iters, n_iter,
         num_iterations)
-    tolerance: norm of the gradient, relative to its start, that counts as converged (default: 1e-9; with hashed
-        columns or words 1e-3)
+    tolerance: convergence tolerance for the gradient norm, relative to its initial value (default: 1e-9; 1e-3
+        with hashed or text features)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -940,32 +994,36 @@ class LogisticRegression(Classifier):
 
 
 class MLPClassifier(Classifier):
-    """A neural network of dense layers, for numbers and classes.
+    """Multilayer perceptron: a fully connected neural network for regression and classification.
 
-    hidden: outputs of each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
-    activation: what stands behind each hidden layer (default: relu)
-    dropout: share of the outputs of hidden layers that a step leaves out (default: 0; aliases: dropout_rate)
-    embedding: numbers that a category of a column of text or codes becomes (default: half its categories, at
-        most 50; aliases: embedding_size, embedding_dim)
-    epochs: how often every training row is met (default: 30; aliases: num_epochs, max_iter, max_epochs)
-    batch_size: rows of a step; above 256 about so many (default: a 256th of the training rows, a power of two
-        from 32 to 4096; with many `replicas`, up to 256 for each; aliases: mini_batch_size)
-    learning_rate: length of a step (default: 0.001; aliases: lr, learning_rate_init, step_size)
-    optimizer: how parameters follow their gradients (default: adam; aliases: solver)
-    momentum: sgd: share of the last step that is repeated (default: 0.9)
-    weight_decay: draws weights towards 0: of adamw apart from the gradient, else added to it; biases are free
+    hidden: number of units in each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
+    activation: activation function of the hidden layers (default: relu)
+    dropout: dropout rate of the hidden layers (default: 0; aliases: dropout_rate)
+    embedding: embedding dimension for categorical features (default: half the number of categories, at most 50;
+        aliases: embedding_size, embedding_dim)
+    epochs: number of passes over the training rows (default: 30; aliases: num_epochs, max_iter, max_epochs)
+    batch_size: number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training
+        rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica;
+        aliases: mini_batch_size)
+    learning_rate: step size of the optimizer (default: 0.001; aliases: lr, learning_rate_init, step_size)
+    optimizer: optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam;
+        aliases: solver)
+    momentum: momentum factor (`sgd` only) (default: 0.9)
+    weight_decay: L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient
         (default: 0)
-    schedule: how the learning rate falls to 0 until the last epoch (default: constant; aliases: lr_schedule)
-    warmup: epochs in which the learning rate rises from 0 (default: 0; aliases: warmup_epochs)
-    early_stopping: stop when the validation loss has not fallen for so many epochs; the best parameters stay
-        (default: false)
+    schedule: learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default:
+        constant; aliases: lr_schedule)
+    warmup: number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases:
+        warmup_epochs)
+    early_stopping: stop when the validation loss has not improved for this many epochs, and keep the weights of
+        the best epoch (default: false)
     local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
         are combined, which needs fewer network round trips (default: 1)
     replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
         batch; at most one per shard (default: 16)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1041,32 +1099,36 @@ class MLPClassifier(Classifier):
 
 
 class MLPRegressor(Regressor):
-    """A neural network of dense layers, for numbers and classes.
+    """Multilayer perceptron: a fully connected neural network for regression and classification.
 
-    hidden: outputs of each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
-    activation: what stands behind each hidden layer (default: relu)
-    dropout: share of the outputs of hidden layers that a step leaves out (default: 0; aliases: dropout_rate)
-    embedding: numbers that a category of a column of text or codes becomes (default: half its categories, at
-        most 50; aliases: embedding_size, embedding_dim)
-    epochs: how often every training row is met (default: 30; aliases: num_epochs, max_iter, max_epochs)
-    batch_size: rows of a step; above 256 about so many (default: a 256th of the training rows, a power of two
-        from 32 to 4096; with many `replicas`, up to 256 for each; aliases: mini_batch_size)
-    learning_rate: length of a step (default: 0.001; aliases: lr, learning_rate_init, step_size)
-    optimizer: how parameters follow their gradients (default: adam; aliases: solver)
-    momentum: sgd: share of the last step that is repeated (default: 0.9)
-    weight_decay: draws weights towards 0: of adamw apart from the gradient, else added to it; biases are free
+    hidden: number of units in each hidden layer (default: [128]; aliases: hidden_layer_sizes, hidden_layers)
+    activation: activation function of the hidden layers (default: relu)
+    dropout: dropout rate of the hidden layers (default: 0; aliases: dropout_rate)
+    embedding: embedding dimension for categorical features (default: half the number of categories, at most 50;
+        aliases: embedding_size, embedding_dim)
+    epochs: number of passes over the training rows (default: 30; aliases: num_epochs, max_iter, max_epochs)
+    batch_size: number of rows per mini-batch; sizes above 256 are approximate (default: 1/256 of the training
+        rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica;
+        aliases: mini_batch_size)
+    learning_rate: step size of the optimizer (default: 0.001; aliases: lr, learning_rate_init, step_size)
+    optimizer: optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum (default: adam;
+        aliases: solver)
+    momentum: momentum factor (`sgd` only) (default: 0.9)
+    weight_decay: L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient
         (default: 0)
-    schedule: how the learning rate falls to 0 until the last epoch (default: constant; aliases: lr_schedule)
-    warmup: epochs in which the learning rate rises from 0 (default: 0; aliases: warmup_epochs)
-    early_stopping: stop when the validation loss has not fallen for so many epochs; the best parameters stay
-        (default: false)
+    schedule: learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch (default:
+        constant; aliases: lr_schedule)
+    warmup: number of epochs over which the learning rate increases linearly from 0 (default: 0; aliases:
+        warmup_epochs)
+    early_stopping: stop when the validation loss has not improved for this many epochs, and keep the weights of
+        the best epoch (default: false)
     local_steps: 1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they
         are combined, which needs fewer network round trips (default: 1)
     replicas: with `local_steps` above 1: the number of model copies that train in parallel and share each
         batch; at most one per shard (default: 16)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1142,26 +1204,30 @@ class MLPRegressor(Regressor):
 
 
 class RandomForestClassifier(Classifier):
-    """The mean of trees on rows drawn with replacement and features drawn at every node.
+    """An ensemble of decision trees, each grown on a bootstrap sample with random feature subsets.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    trees: number of trees; of multiclass each is kept as one a class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: share of the features of a node (default: classes: √n/n; regression: 1; aliases:
-        feature_fraction_bynode)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
+        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
+        classification, 1 for regression; aliases: feature_fraction_bynode)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
@@ -1233,26 +1299,30 @@ class RandomForestClassifier(Classifier):
 
 
 class RandomForestRegressor(Regressor):
-    """The mean of trees on rows drawn with replacement and features drawn at every node.
+    """An ensemble of decision trees, each grown on a bootstrap sample with random feature subsets.
 
-    max_depth: most splits on a path (default: binary: 16; else none)
-    max_leaves: most leaves of a tree (default: none; aliases: num_leaves, max_leaf_nodes)
-    min_samples_leaf: least rows of a leaf, estimated by its share of weight (default: 1; aliases:
-        min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
-    min_child_weight: least weight of a leaf (default: 0.001)
-    min_split_gain: a split must gain more (default: 0; aliases: gamma, min_gain_to_split)
-    max_bins: most bins of a feature; missing values have one of their own (default: 255; aliases: max_bin)
-    cat_smooth: least rows of a category, and what smooths its statistics (default: 1)
-    max_cat_threshold: most categories on the smaller side of a split (default: 32)
-    min_data_per_group: least rows of the categories that go one way in a split (default: 1)
-    monotone: predictions never fall (1) or rise (-1) when the column rises (default: none)
-    class_weight: multiplies the weights of a class's rows; balanced: all classes count the same (default: none;
-        aliases: class_weights)
-    trees: number of trees; of multiclass each is kept as one a class (default: 100; aliases: n_estimators,
-        num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
-    colsample_bynode: share of the features of a node (default: classes: √n/n; regression: 1; aliases:
-        feature_fraction_bynode)
-    seed: of all that is drawn (default: the job's; aliases: random_seed)
+    max_depth: maximum depth of a tree (default: 16 for binary classification, otherwise none)
+    max_leaves: maximum number of leaves in a tree (default: none; aliases: num_leaves, max_leaf_nodes)
+    min_samples_leaf: minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight
+        (default: 1; aliases: min_data_in_leaf, min_child_samples, min_instances_per_node, min_rows)
+    min_child_weight: minimum sum of row weights in a leaf (default: 0.001)
+    min_split_gain: a node is split only if the loss reduction is greater than this value (default: 0; aliases:
+        gamma, min_gain_to_split)
+    max_bins: maximum number of histogram bins per feature; missing values get an additional bin (default: 255;
+        aliases: max_bin)
+    cat_smooth: smoothing of category statistics in categorical splits; also the minimum number of rows for a
+        category to be considered (default: 1)
+    max_cat_threshold: maximum number of categories on the smaller side of a categorical split (default: 32)
+    min_data_per_group: minimum number of rows on each side of a categorical split (default: 1)
+    monotone: monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column
+        (default: none)
+    class_weight: weight multiplier for the rows of each class; `balanced` gives all classes the same total
+        weight (default: none; aliases: class_weights)
+    trees: number of trees in the forest; for multiclass, each is stored as one tree per class (default: 100;
+        aliases: n_estimators, num_iterations, num_boost_round, num_trees, ntrees, n_trees, iterations)
+    colsample_bynode: fraction of the features considered at each split (default: sqrt(n)/n of n features for
+        classification, 1 for regression; aliases: feature_fraction_bynode)
+    seed: seed for all random choices in training (default: the job's `seed`; aliases: random_seed)
     features: feature steps that run before the learner, as in a job file
     random_state: an integer or a RandomState that seeds the job; it takes precedence over `seed`
     """
